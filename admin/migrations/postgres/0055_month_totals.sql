@@ -5,6 +5,7 @@ CREATE TABLE month_totals (
     stamp            TEXT   COLLATE "C" NOT NULL,
     intake_revision  BIGINT NOT NULL,
     computed_ms      BIGINT NOT NULL,
+    missing_ids      BIGINT NOT NULL,
     totals           TEXT   COLLATE "C" NOT NULL,
     PRIMARY KEY (customer, month)
 );

@@ -7,6 +7,8 @@ CREATE TABLE month_totals (
     stamp            TEXT    NOT NULL,
     intake_revision  INTEGER NOT NULL,
     computed_ms      INTEGER NOT NULL,
+    -- The machines without an equipment ID at that time.
+    missing_ids      INTEGER NOT NULL,
     -- JSON, with one object for each currency.
     totals           TEXT    NOT NULL,
     PRIMARY KEY (customer, month)

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::billing::calendar::SitePeriod;
-use crate::billing::checks::billing_checks;
+use crate::billing::checks::{CheckLine, billing_checks};
 use crate::billing::effect::BilledPages;
 use crate::billing::money::Money;
+use crate::billing::overview::months::{CustomerMonth, totals_by_customer};
 use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::{SiteUsage, UsageLine};
@@ -138,6 +139,50 @@ struct CustomerSum {
     missing_equipment_ids: u64,
 }
 
+impl CustomerSum {
+    fn of_stored(stored: &CustomerMonth) -> Self {
+        let mut pages = BilledPages::default();
+        for total in &stored.totals {
+            pages.total = pages.total.saturating_add(total.total);
+            pages.mono = pages.mono.saturating_add(total.mono);
+            pages.color = pages.color.saturating_add(total.color);
+        }
+        CustomerSum { pages, missing_equipment_ids: stored.missing_ids }
+    }
+}
+
+/// The findings of one customer's month.
+#[derive(Clone, Copy, Debug, Default)]
+struct FindingCounts {
+    open: u64,
+    accepted: u64,
+    on_hold: bool,
+}
+
+/// The numbers of findings, by month and customer.
+#[derive(Debug, Default)]
+pub struct FindingsByBill(BTreeMap<(String, String), FindingCounts>);
+
+impl FindingsByBill {
+    pub(crate) fn of(checks: &[CheckLine]) -> Self {
+        let mut bills = FindingsByBill::default();
+        for check in checks {
+            let counts = bills.0.entry((check.month.clone(), check.customer.clone())).or_default();
+            counts.open += u64::from(check.accepted_by.is_none());
+            counts.accepted += u64::from(check.accepted_by.is_some());
+            counts.on_hold |= check.on_hold;
+        }
+        bills
+    }
+}
+
+/// Where the pages of a customer come from.
+#[derive(Clone, Copy)]
+enum SumSource {
+    Lines,
+    StoredTotals,
+}
+
 type LinesByCustomer = BTreeMap<String, MonthEndLine>;
 
 async fn sum_by_customer(report: &UsageReport) -> Result<BTreeMap<String, CustomerSum>, AdminStoreError> {
@@ -175,15 +220,70 @@ pub async fn month_end(
 
     let sums = sum_by_customer(&report).await?;
     let mut lines = customer_lines(&report, &sums);
-    add_previous_totals(store, &mut lines, month, filter, now).await?;
+    add_previous_totals(store, &mut lines, month, filter, SumSource::Lines, now).await?;
 
-    for check in billing_checks(store, filter.site.clone(), filter.customer.clone(), now).await? {
-        if check.month == month.short()
-            && let Some(line) = lines.get_mut(&check.customer)
+    let amounts = PriceBook::load(&report).await?.sums(&report, AmountGroup::Customer).await?;
+    add_amounts(&mut lines, &amounts);
+
+    let mut checks = Vec::new();
+    if !report.is_final() {
+        checks = billing_checks(store, filter.site.clone(), filter.customer.clone(), now).await?;
+    }
+    add_states(&report, lines, month, &FindingsByBill::of(&checks), now).await
+}
+
+/// Like [`month_end`] without a filter, for the page of a large fleet. It uses the stored totals, and `findings` that were
+/// counted before. It also returns the time of the oldest figure that may have changed since.
+pub async fn stored_month_end(
+    store: &AdminStore,
+    month: Month,
+    findings: &FindingsByBill,
+    now: Millis,
+) -> Result<(Vec<MonthEndLine>, Option<Millis>), ActionError> {
+    let filter = ListFilter::default();
+    let report = usage_report(store, &month_query(month, &filter), now).await?;
+
+    let mut sums = BTreeMap::new();
+    let mut amounts = Vec::new();
+    let mut as_of: Option<Millis> = None;
+    for (customer, stored) in totals_by_customer(&report, month, now).await? {
+        if stored.missing_ids > 0 || stored.totals.iter().any(|total| total.as_of.is_some()) {
+            as_of = as_of.into_iter().chain([stored.computed_at]).min();
+        }
+        sums.insert(customer.clone(), CustomerSum::of_stored(&stored));
+
+        for total in stored.totals {
+            let Some((currency, amount)) = total.currency.zip(total.amount) else { continue };
+            let customer = customer.clone();
+            let unpriced_pages = total.unpriced_pages;
+            amounts.push(AmountSum { customer, currency, amount, unpriced_pages, ..AmountSum::default() });
+        }
+    }
+
+    let mut lines = customer_lines(&report, &sums);
+    add_previous_totals(&report.store, &mut lines, month, &filter, SumSource::StoredTotals, now).await?;
+    add_amounts(&mut lines, &amounts);
+    Ok((add_states(&report, lines, month, findings, now).await?, as_of))
+}
+
+/// Completes the lines with their findings, overdue sites, deliveries and marks, and orders them by name.
+async fn add_states(
+    report: &UsageReport,
+    mut lines: LinesByCustomer,
+    month: Month,
+    findings: &FindingsByBill,
+    now: Millis,
+) -> Result<Vec<MonthEndLine>, ActionError> {
+    let store = &report.store;
+
+    for (customer, line) in &mut lines {
+        // A bill may have become final since its findings were counted.
+        if let Some(counts) = findings.0.get(&(month.short(), customer.clone()))
+            && line.bill == BillState::Open
         {
-            line.open_checks += u64::from(check.accepted_by.is_none());
-            line.on_hold |= check.on_hold;
-            line.accepted_checks += u64::from(check.accepted_by.is_some());
+            line.open_checks = counts.open;
+            line.accepted_checks = counts.accepted;
+            line.on_hold = counts.on_hold;
         }
     }
     for site in store.current_sites(now).await? {
@@ -191,14 +291,11 @@ pub async fn month_end(
     }
 
     add_delivery_states(store, &mut lines, month).await?;
-    for customer in done_customers(store, &report, month).await? {
+    for customer in done_customers(store, report, month).await? {
         if let Some(line) = lines.get_mut(&customer).filter(|line| line.bill == BillState::Final) {
             line.bill = BillState::Done;
         }
     }
-
-    let amounts = PriceBook::load(&report).await?.sums(&report, AmountGroup::Customer).await?;
-    add_amounts(&mut lines, &amounts);
 
     let mut lines: Vec<_> =
         lines.into_iter().map(|(customer, line)| MonthEndLine { customer, ..line }).collect();
@@ -238,11 +335,17 @@ async fn add_previous_totals(
     lines: &mut LinesByCustomer,
     month: Month,
     filter: &ListFilter,
+    source: SumSource,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     // The period before a quarter ends three months earlier.
     for months_back in 1..=3_i32 {
-        let query = month_query(month.add_months(-months_back), filter);
+        if lines.values().all(|line| line.previous_total.is_some()) {
+            break;
+        }
+
+        let earlier_month = month.add_months(-months_back);
+        let query = month_query(earlier_month, filter);
         let mut earlier = match usage_report(store, &query, now).await {
             Ok(report) => report,
             Err(ActionError::Store(error)) => return Err(error),
@@ -253,7 +356,14 @@ async fn add_previous_totals(
             line.is_some_and(|line| line.previous_total.is_none())
         });
 
-        for (customer, sum) in sum_by_customer(&earlier).await? {
+        let sums: BTreeMap<String, CustomerSum> = match source {
+            SumSource::Lines => sum_by_customer(&earlier).await?,
+            SumSource::StoredTotals => {
+                let stored = totals_by_customer(&earlier, earlier_month, now).await?;
+                stored.into_iter().map(|(customer, row)| (customer, CustomerSum::of_stored(&row))).collect()
+            }
+        };
+        for (customer, sum) in sums {
             lines.entry(customer).and_modify(|line| line.previous_total = Some(sum.pages.total));
         }
     }

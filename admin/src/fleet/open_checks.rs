@@ -1,4 +1,4 @@
-//! The counts of open billing checks for the home page.
+//! The counts of open billing checks for the home page, and for the month end of a large fleet.
 //!
 //! Checks compute every open bill. A large fleet's are therefore counted in the background, and only while someone asks.
 
@@ -11,6 +11,7 @@ use quire_proto::id::Millis;
 use tokio_util::sync::CancellationToken;
 
 use crate::billing::checks::{CheckKind, CheckLine, billing_checks};
+use crate::billing::month_end::FindingsByBill;
 use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
@@ -39,6 +40,7 @@ pub struct OpenCheckCount {
 #[derive(Clone, Debug)]
 pub struct OpenChecks {
     pub kinds: Vec<OpenCheckCount>,
+    pub by_bill: Arc<FindingsByBill>,
     pub counted_at: Millis,
 }
 
@@ -50,7 +52,8 @@ impl OpenChecks {
             let on_hold = open.clone().any(|line| line.on_hold);
             Some(OpenCheckCount { kind, count: open.count() as u64, final_at, on_hold })
         };
-        OpenChecks { kinds: CheckKind::ALL.into_iter().filter_map(of_kind).collect(), counted_at }
+        let kinds = CheckKind::ALL.into_iter().filter_map(of_kind).collect();
+        OpenChecks { kinds, by_bill: Arc::new(FindingsByBill::of(lines)), counted_at }
     }
 
     pub fn count(&self) -> u64 {

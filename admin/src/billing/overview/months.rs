@@ -5,7 +5,7 @@
 //! Invariant: [`month_totals`] never uses totals from before an edit. [`stored_month_totals`] may, until the next pass of
 //! the billing task. Totals that may lack readings carry their time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use quire_proto::id::Millis;
@@ -19,7 +19,7 @@ use crate::billing::prices::book::PriceBook;
 use crate::billing::prices::rating::LinePrice;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::UsageLine;
-use crate::database::{AdminStoreError, insert_all, uint};
+use crate::database::{AdminStoreError, SqlConditions, insert_all, uint};
 use crate::list::ManagedFilter;
 use crate::model::period::{DAY_MS, Month};
 use crate::model::{ActionError, CustomerKey};
@@ -151,18 +151,41 @@ impl MonthPeriods {
     }
 }
 
-/// A row of `month_totals`.
-struct StoredMonth {
+/// What a row of `month_totals` holds.
+#[derive(Default)]
+pub(crate) struct CustomerMonth {
     stamp: String,
     intake_revision: i64,
-    computed_at: Millis,
-    totals: Vec<MonthTotal>,
+    pub(crate) computed_at: Millis,
+    /// The machines without an equipment ID at that time. The stamp does not cover them.
+    pub(crate) missing_ids: u64,
+    /// One for each currency.
+    pub(crate) totals: Vec<MonthTotal>,
 }
 
-impl StoredMonth {
+impl CustomerMonth {
     fn lines(&self) -> u64 {
         self.totals.iter().map(|total| total.lines).sum()
     }
+
+    /// Records that the totals have all readings.
+    fn current(mut self) -> Self {
+        for total in &mut self.totals {
+            total.as_of = None;
+        }
+        self
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct MonthRow {
+    customer: CustomerKey,
+    month: String,
+    stamp: String,
+    intake_revision: i64,
+    computed_ms: i64,
+    missing_ids: i64,
+    totals: String,
 }
 
 /// The first of the [`SHOWN_MONTHS`].
@@ -196,37 +219,43 @@ async fn shown_periods(
     Ok((report, months))
 }
 
-/// The stored rows of one customer, or else of all that the caller sees. Rows that cannot be decoded are left out.
+/// The stored rows of one customer, or else of all that the caller sees, and perhaps of only one month. Rows that cannot
+/// be decoded are left out.
 async fn load(
     store: &AdminStore,
-    only: Option<CustomerKey>,
-) -> Result<BTreeMap<MonthKey, StoredMonth>, sqlx::Error> {
-    let condition = match only {
-        Some(customer) => format!("= {customer}"),
-        None if store.is_unrestricted() => "> 0".to_owned(),
-        None => "IN (SELECT key FROM customers)".to_owned(),
-    };
-    let sql = store.scoped(format!(
-        "SELECT customer, month, stamp, intake_revision, computed_ms, totals FROM month_totals WHERE customer {condition}"
-    ));
-    let rows: Vec<(CustomerKey, String, String, i64, i64, String)> =
-        sqlx::query_as(sql).fetch_all(&mut *store.reader().await?).await?;
+    customer: Option<CustomerKey>,
+    month: Option<Month>,
+) -> Result<BTreeMap<MonthKey, CustomerMonth>, sqlx::Error> {
+    let mut conditions = SqlConditions::new(store.kind);
+    conditions.and_if("customer = ?", customer);
+    conditions.and_if("month = ?", month.map(Month::short).as_deref());
+    if customer.is_none() {
+        conditions.and("customer IN (SELECT key FROM customers)");
+    }
+    let sql = store.scoped(format!("SELECT * FROM month_totals WHERE {}", conditions.sql()));
+    let rows: Vec<MonthRow> = conditions.query(sql).fetch_all(&mut *store.reader().await?).await?;
 
     let mut stored = BTreeMap::new();
-    for (customer, month, stamp, intake_revision, computed_ms, json) in rows {
-        if let Ok(totals) = serde_json::from_str(&json) {
-            let computed_at = Millis(uint(computed_ms));
-            stored.insert((customer, month), StoredMonth { stamp, intake_revision, computed_at, totals });
-        }
+    for row in rows {
+        let Ok(totals) = serde_json::from_str(&row.totals) else { continue };
+        let decoded = CustomerMonth {
+            stamp: row.stamp,
+            intake_revision: row.intake_revision,
+            computed_at: Millis(uint(row.computed_ms)),
+            missing_ids: uint(row.missing_ids),
+            totals,
+        };
+        stored.insert((row.customer, row.month), decoded);
     }
     Ok(stored)
 }
 
-/// Computes the totals of some months from their lines.
+/// Computes some months from their lines, as they are stored.
 async fn compute(
     report: &UsageReport,
     months: &[(MonthKey, MonthPeriods)],
-) -> Result<BTreeMap<MonthKey, Vec<MonthTotal>>, AdminStoreError> {
+    now: Millis,
+) -> Result<BTreeMap<MonthKey, CustomerMonth>, AdminStoreError> {
     let mut computed = BTreeMap::new();
 
     for chunk in months.chunks(MONTHS_PER_BOOK) {
@@ -234,17 +263,67 @@ async fn compute(
         let book = PriceBook::load(&report.with_periods(all_periods)).await?;
 
         for (key, periods) in chunk {
-            let mut totals = Vec::new();
+            let mut totals: Vec<MonthTotal> = Vec::new();
+            let mut without_id = BTreeSet::new();
             let add = |line: UsageLine| {
+                if line.equipment_id.is_none() {
+                    without_id.insert(line.serial.as_ref().unwrap_or(&line.id).clone());
+                }
                 let price = book.find(&line);
                 MonthTotal::of_line(&key.1, line, price).add_to(&mut totals);
                 Ok::<(), AdminStoreError>(())
             };
             report.with_periods(periods.0.clone()).each(add).await?;
-            computed.insert(key.clone(), totals);
+
+            for total in &mut totals {
+                total.as_of = (!periods.is_final()).then(|| now.rfc3339());
+            }
+            let row = CustomerMonth {
+                stamp: periods.stamp(),
+                intake_revision: periods.intake_revision(),
+                computed_at: now,
+                missing_ids: without_id.len() as u64,
+                totals,
+            };
+            computed.insert(key.clone(), row);
         }
     }
     Ok(computed)
+}
+
+/// Takes each month from `stored` if it is valid there, and computes the others.
+async fn stored_or_computed(
+    report: &UsageReport,
+    months: BTreeMap<MonthKey, MonthPeriods>,
+    mut stored: BTreeMap<MonthKey, CustomerMonth>,
+    now: Millis,
+) -> Result<BTreeMap<MonthKey, CustomerMonth>, AdminStoreError> {
+    let mut found = BTreeMap::new();
+    let mut missing = Vec::new();
+    let mut outdated = Vec::new();
+    for (key, periods) in months {
+        match stored.remove(&key).filter(|row| row.stamp == periods.stamp()) {
+            None => missing.push((key, periods)),
+            Some(row) if row.intake_revision == periods.intake_revision() => {
+                found.insert(key, row.current());
+            }
+            Some(row) => outdated.push((row, key, periods)),
+        }
+    }
+
+    let outdated_lines: u64 = outdated.iter().map(|month| month.0.lines()).sum();
+    for (row, key, periods) in outdated {
+        if outdated_lines <= MAX_COMPUTED_LINES {
+            missing.push((key, periods));
+        } else {
+            found.insert(key, row);
+        }
+    }
+
+    for (key, row) in Box::pin(compute(report, &missing, now)).await? {
+        found.insert(key, row.current());
+    }
+    Ok(found)
 }
 
 /// The totals of one customer, or of all in scope, ordered by month and currency. A period that is still running may end
@@ -256,57 +335,61 @@ pub async fn month_totals(
 ) -> Result<Vec<MonthTotal>, ActionError> {
     let (report, months) = shown_periods(store, customer, now).await?;
     let Some(first) = months.keys().next().map(|key| key.0) else { return Ok(Vec::new()) };
-    let mut stored = load(&report.store, customer.map(|_| first)).await?;
 
-    let mut parts = Vec::new();
-    let mut missing = Vec::new();
-    let mut outdated = Vec::new();
-    for (key, periods) in months {
-        match stored.remove(&key).filter(|row| row.stamp == periods.stamp()) {
-            None => missing.push((key, periods)),
-            Some(row) if row.intake_revision == periods.intake_revision() => {
-                parts.extend(row.totals.into_iter().map(|total| MonthTotal { as_of: None, ..total }));
-            }
-            Some(row) => outdated.push((row, (key, periods))),
-        }
+    let stored = load(&report.store, customer.map(|_| first), None).await?;
+    let rows = stored_or_computed(&report, months, stored, now).await?;
+    Ok(sum_up(rows.into_values().flat_map(|row| row.totals)))
+}
+
+/// The totals of each customer that has lines in a report, by its name. The report selects the managed lines of `month`.
+pub(crate) async fn totals_by_customer(
+    report: &UsageReport,
+    month: Month,
+    now: Millis,
+) -> Result<BTreeMap<String, CustomerMonth>, AdminStoreError> {
+    let mut names = BTreeMap::new();
+    let mut months = BTreeMap::<MonthKey, MonthPeriods>::new();
+    for site_period in &report.sites {
+        names.insert(site_period.customer_key, site_period.customer.clone().unwrap_or_default());
+        months.entry((site_period.customer_key, month.short())).or_default().0.push(site_period.clone());
     }
 
-    let outdated_lines: u64 = outdated.iter().map(|month| month.0.lines()).sum();
-    for (row, month) in outdated {
-        if outdated_lines <= MAX_COMPUTED_LINES {
-            missing.push(month);
-        } else {
-            parts.extend(row.totals);
+    let stored = load(&report.store, None, Some(month)).await?;
+    let mut by_name = BTreeMap::new();
+    for (key, row) in stored_or_computed(report, months, stored, now).await? {
+        if let Some(name) = names.remove(&key.0).filter(|_| !row.totals.is_empty()) {
+            by_name.insert(name, row);
         }
     }
-
-    let computed = Box::pin(compute(&report, &missing)).await?;
-    parts.extend(computed.into_values().flatten());
-    Ok(sum_up(parts))
+    Ok(by_name)
 }
 
 /// Like [`month_totals`] for all customers in scope, as the billing task last stored them. It reads no bill.
 pub async fn stored_month_totals(store: &AdminStore) -> Result<Vec<MonthTotal>, AdminStoreError> {
-    let stored = load(store, store.is_unrestricted().then_some(CustomerKey::NONE)).await?;
+    let stored = load(store, store.is_unrestricted().then_some(CustomerKey::NONE), None).await?;
 
     Ok(sum_up(stored.into_values().flat_map(|row| row.totals)))
 }
 
-/// The months that have no valid row, and the open ones whose row is oldest.
+/// The months that have no valid row, and the oldest of the rows that may change without an edit. Those are the open ones,
+/// and those from `recent` on that lack equipment IDs.
 fn months_to_store(
     months: BTreeMap<MonthKey, MonthPeriods>,
-    stored: &BTreeMap<MonthKey, StoredMonth>,
+    stored: &BTreeMap<MonthKey, CustomerMonth>,
+    recent: &str,
     now: Millis,
 ) -> Vec<(MonthKey, MonthPeriods)> {
     let mut due = Vec::new();
     let mut aged = Vec::new();
     for (key, periods) in months {
-        match stored.get(&key).filter(|row| row.stamp == periods.stamp()) {
-            None => due.push((key, periods)),
-            Some(row) if !periods.is_final() && now.0.abs_diff(row.computed_at.0) >= REFRESH_MS => {
-                aged.push((row, (key, periods)));
-            }
-            Some(_) => {}
+        let Some(row) = stored.get(&key).filter(|row| row.stamp == periods.stamp()) else {
+            due.push((key, periods));
+            continue;
+        };
+
+        let may_change = !periods.is_final() || (row.missing_ids > 0 && key.1.as_str() >= recent);
+        if may_change && now.0.abs_diff(row.computed_at.0) >= REFRESH_MS {
+            aged.push((row, (key, periods)));
         }
     }
 
@@ -324,30 +407,21 @@ fn months_to_store(
 /// Brings `month_totals` up to date. `store` sees all customers.
 pub(crate) async fn store_month_totals(store: &AdminStore, now: Millis) -> Result<(), ActionError> {
     let (report, months) = shown_periods(store, None, now).await?;
-    let mut stored = load(&report.store, None).await?;
+    let mut stored = load(&report.store, None, None).await?;
 
     let gone: Vec<MonthKey> = stored.keys().filter(|key| !months.contains_key(*key)).cloned().collect();
-    let due = months_to_store(months, &stored, now);
+    let recent = Month::last_complete(&store.zone(), now).short();
+    let due = months_to_store(months, &stored, &recent, now);
     if due.is_empty() && gone.is_empty() {
         return Ok(());
     }
 
-    let mut computed = Box::pin(compute(&report, &due)).await?;
+    let mut rows = Box::pin(compute(&report, &due, now)).await?;
     drop(report);
-
-    let mut rows = BTreeMap::new();
-    for (key, periods) in due {
-        let mut totals = computed.remove(&key).unwrap_or_default();
-        for total in &mut totals {
-            total.as_of = (!periods.is_final()).then(|| now.rfc3339());
-        }
-        let intake_revision = periods.intake_revision();
-        rows.insert(key, StoredMonth { stamp: periods.stamp(), intake_revision, computed_at: now, totals });
-    }
 
     stored.retain(|key, _| !rows.contains_key(key) && gone.binary_search(key).is_err());
     let totals = sum_up(stored.values().chain(rows.values()).flat_map(|row| row.totals.clone()));
-    let all = StoredMonth { stamp: String::new(), intake_revision: 0, computed_at: now, totals };
+    let all = CustomerMonth { computed_at: now, totals, ..CustomerMonth::default() };
     rows.insert((CustomerKey::NONE, String::new()), all);
 
     Ok(write(store, Vec::from_iter(rows), &gone).await?)
@@ -357,17 +431,19 @@ pub(crate) async fn store_month_totals(store: &AdminStore, now: Millis) -> Resul
 /// and its lock orders two servers.
 async fn write(
     store: &AdminStore,
-    rows: Vec<(MonthKey, StoredMonth)>,
+    rows: Vec<(MonthKey, CustomerMonth)>,
     gone: &[MonthKey],
 ) -> Result<(), AdminStoreError> {
-    let into = "month_totals (customer, month, stamp, intake_revision, computed_ms, totals)";
+    let into = "month_totals (customer, month, stamp, intake_revision, computed_ms, missing_ids, totals)";
     let on_conflict = "ON CONFLICT (customer, month) DO UPDATE SET stamp = excluded.stamp,
-        intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms, totals = excluded.totals";
+        intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms,
+        missing_ids = excluded.missing_ids, totals = excluded.totals";
 
     let mut tx = store.begin().await?;
     insert_all(&mut tx, into, on_conflict, &rows, |insert, (key, row)| {
         let insert = insert.bind(key.0).bind(key.1.clone()).bind(row.stamp.clone()).bind(row.intake_revision);
-        insert.bind(row.computed_at.0.cast_signed()).bind(serde_json::json!(row.totals).to_string())
+        let insert = insert.bind(row.computed_at.0.cast_signed()).bind(row.missing_ids.cast_signed());
+        insert.bind(serde_json::json!(row.totals).to_string())
     })
     .await?;
     for (customer, month) in gone {

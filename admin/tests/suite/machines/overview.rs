@@ -1,5 +1,6 @@
 //! Tests of the monthly totals, and of the comparison of a customer's period with the one before.
 
+use quire_admin::billing::month_end::{FindingsByBill, MonthEndLine, month_end, stored_month_end};
 use quire_admin::billing::overview::months::{MonthTotal, month_totals, stored_month_totals};
 use quire_admin::billing::prices::plans::{price_plans, remove_plan};
 use quire_admin::list::ListFilter;
@@ -155,6 +156,19 @@ async fn stored_month_totals_equal_the_bills_and_follow_readings_and_plans() {
     assert_eq!(months(&stored_month_totals(&store).await.unwrap()), expected);
     assert_eq!(months(&month_totals(&store, Some("Default"), now).await.unwrap()), expected);
     assert!(month_totals(&store, Some("Bolt"), now).await.unwrap().is_empty());
+
+    let figures = |lines: Vec<MonthEndLine>| {
+        let keys =
+            ["customer", "total", "color", "previous_total", "missing_equipment_ids", "amount", "bill"];
+        columns(&json!(lines), &keys)
+    };
+    for month in ["2023-12", "2024-01"] {
+        let month = month.parse().unwrap();
+        let computed = month_end(&store, month, &ListFilter::default(), now).await.unwrap();
+        let (stored, _) = stored_month_end(&store, month, &FindingsByBill::default(), now).await.unwrap();
+        assert_eq!(computed.len(), 1);
+        assert_eq!(figures(stored), figures(computed));
+    }
 
     for (customer, count) in [("Default", 2), ("Bolt", 0)] {
         let filter = ListFilter { customer: Some(customer.to_owned()), ..ListFilter::default() };

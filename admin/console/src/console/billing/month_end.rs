@@ -3,20 +3,26 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use axum::extract::Form;
+use axum::extract::{Form, State};
 use quire_admin::billing::money::Money;
-use quire_admin::billing::month_end::{BillState, CheckStage, DoneMark, MonthEndLine, mark_done, month_end};
+use quire_admin::billing::month_end::{
+    BillState, CheckStage, DoneMark, FindingsByBill, MonthEndLine, mark_done, month_end, stored_month_end,
+};
 use quire_admin::clock;
 use quire_admin::list::columns::MONTH_END_COLUMNS;
 use quire_admin::model::ActionError;
 use quire_admin::model::href::percent_encode;
 use quire_admin::model::period::{Month, shorten_months};
-use quire_web::Notice;
+use quire_admin::store::device_query::DeviceQuery;
+use quire_web::{Notice, date};
 
 use crate::console::billing::{UsageParams, month_choices, month_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable};
+
+/// The page of a larger fleet shows stored totals, and findings that were counted in the background.
+const MAX_COMPUTED_DEVICES: u64 = 2_000;
 
 const COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", ""),
@@ -58,13 +64,23 @@ struct MonthEndPage {
     frame: PageFrame,
     month: Month,
     has_amounts: bool,
-    month_total: MonthTotal,
+    freshness: Freshness,
+    month_total: MonthEndTotal,
     table: TableView<MonthEndLine>,
+}
+
+/// How old the figures of a large fleet are.
+#[derive(Default)]
+struct Freshness {
+    /// Empty if all are current.
+    as_of: String,
+    /// The findings have not been counted yet.
+    is_counting: bool,
 }
 
 /// The sum of the matching customers, on all pages of the list.
 #[derive(Default)]
-struct MonthTotal {
+struct MonthEndTotal {
     /// By currency.
     amounts: BTreeMap<String, Money>,
     pages: i64,
@@ -72,9 +88,9 @@ struct MonthTotal {
     previous: Option<i64>,
 }
 
-impl MonthTotal {
+impl MonthEndTotal {
     fn of(lines: &[MonthEndLine]) -> Self {
-        let mut total = MonthTotal::default();
+        let mut total = MonthEndTotal::default();
         for line in lines {
             total.pages = total.pages.saturating_add(line.pages.total);
             total.color = total.color.saturating_add(line.pages.color);
@@ -117,12 +133,47 @@ fn state_words(state: &BillState) -> (&'static str, &'static str) {
     }
 }
 
-async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
+async fn load_lines(
+    console: &AdminConsoleState,
+    caller: &AdminCaller,
+    list: &ListRequest,
+    month: Month,
+) -> Result<(Vec<MonthEndLine>, Freshness), ActionError> {
+    let store = &caller.store;
+    let now = clock::now();
+    let devices = store.count_devices(&DeviceQuery::default()).await?;
+    if devices <= MAX_COMPUTED_DEVICES
+        || list.address.is_csv()
+        || list.address.has_any(["site", "customer", "managed"])
+    {
+        return Ok((Box::pin(month_end(store, month, &list.filter, now)).await?, Freshness::default()));
+    }
+
+    let checks = console.check_counts.get(store, devices, now, &console.stop).await?;
+    let none = FindingsByBill::default();
+    let findings = checks.as_ref().map_or(&none, |checks| &*checks.by_bill);
+    let (lines, totals_at) = Box::pin(stored_month_end(store, month, findings, now)).await?;
+
+    let is_checked = lines.iter().any(|line| line.check_stage != CheckStage::Closed);
+    let counted_at = checks.as_ref().filter(|_| is_checked).map(|checks| checks.counted_at);
+    let as_of = totals_at.into_iter().chain(counted_at).min();
+    let freshness = Freshness {
+        as_of: as_of.map(|at| date::time(&at.rfc3339(), &store.zone())).unwrap_or_default(),
+        is_counting: is_checked && checks.is_none(),
+    };
+    Ok((lines, freshness))
+}
+
+async fn show(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    mut list: ListRequest,
+) -> FormResult {
     let month = list.address.parse::<UsageParams>()?.month(&caller.store)?;
-    let lines = match month_end(&caller.store, month, &list.filter, clock::now()).await {
+    let (lines, freshness) = match load_lines(&console, &caller, &list, month).await {
         // The month has not begun.
-        Err(ActionError::Invalid(_)) if !list.address.is_csv() => Vec::new(),
-        lines => lines?,
+        Err(ActionError::Invalid(_)) if !list.address.is_csv() => (Vec::new(), Freshness::default()),
+        loaded => loaded?,
     };
 
     // The filter has already chosen the machines that are summed.
@@ -140,8 +191,8 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         ]);
     }
 
-    let month_total = MonthTotal::of(table.all_rows());
-    let page = MonthEndPage { frame: caller.frame(), month, has_amounts, month_total, table };
+    let month_total = MonthEndTotal::of(table.all_rows());
+    let page = MonthEndPage { frame: caller.frame(), month, has_amounts, freshness, month_total, table };
     page.table.export("month-end", &csv_columns)?.map_or_else(|| render(&page), Ok)
 }
 

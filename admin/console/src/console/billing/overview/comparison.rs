@@ -13,9 +13,7 @@ use quire_web::columns::Column;
 use quire_web::list::{ListTable, SortKey};
 use quire_web::{counted, date};
 
-use crate::console::billing::overview::{
-    amount_change_text, amount_text, pages_change_text, pages_text, state_text,
-};
+use crate::console::billing::overview::{amount_change_text, amount_text, pages_change_text, state_text};
 use crate::console::billing::{machine_href, month_choices, month_href};
 use crate::console::list::{CsvDownload, ListAddress, ListRequest, TableColumn};
 use crate::console::pages::{FormResult, render, render_again};
@@ -78,7 +76,7 @@ impl PeriodOnPage {
             days: days.map(|(first, last)| date::days(first, last)).unwrap_or_default(),
             state: state_text(period.is_final, period.is_running),
             amount: amount.map(|(amount, currency)| amount_text(amount, currency)).unwrap_or_default(),
-            pages: pages_text(period.total),
+            pages: quire_web::counted_signed(&period.total, "page"),
             unpriced_pages: period.unpriced_pages,
             statement_href: period.month.as_deref().map(statement).unwrap_or_default(),
         }

@@ -23,11 +23,6 @@ fn amount_change_text(change: Money, currency: &str) -> String {
     format!("{}{}", if change > Money::default() { "+" } else { "" }, change.shown(currency))
 }
 
-/// `1 200 pages`. A credit makes them negative.
-fn pages_text(pages: i64) -> String {
-    format!("{}{}", if pages < 0 { "−" } else { "" }, quire_web::counted(&pages.unsigned_abs(), "page"))
-}
-
 /// `+1 200`, `−40` or `0`.
 fn pages_change_text(change: i64) -> String {
     format!("{}{}", if change > 0 { "+" } else { "" }, quire_web::grouped_signed(&change))

@@ -10,7 +10,7 @@ use quire_proto::id::Millis;
 use quire_web::columns::Column;
 use quire_web::{Chart, ChartColumn, date};
 
-use crate::console::billing::overview::{amount_change_text, amount_text, pages_text, state_text};
+use crate::console::billing::overview::{amount_change_text, amount_text, state_text};
 use crate::console::fleet::charts::{PagesChart, pages_chart};
 
 pub(in crate::console) const MONTH_CSV_COLUMNS: &[Column] = &[
@@ -72,7 +72,7 @@ impl MonthOnPage {
     }
 
     pub(in crate::console) fn pages_text(&self) -> String {
-        pages_text(self.total)
+        quire_web::counted_signed(&self.total, "page")
     }
 
     fn change_from(&self, before: &MonthOnPage) -> String {
@@ -83,7 +83,7 @@ impl MonthOnPage {
             }
             _ => {
                 let change = self.total.saturating_sub(before.total);
-                format!("{}{}", if change > 0 { "+" } else { "" }, pages_text(change))
+                format!("{}{}", if change > 0 { "+" } else { "" }, quire_web::counted_signed(&change, "page"))
             }
         }
     }

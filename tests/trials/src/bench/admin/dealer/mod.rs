@@ -124,7 +124,12 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         .map(|row| BenchRow { who: who.to_owned(), conditions: conditions.clone(), ..row })
         .collect();
 
-    rows.push(BenchRow::new("first monthly totals", who, format!("{:.0} s", filled.totals_seconds), "all customers"));
+    rows.push(BenchRow::new(
+        "first monthly totals",
+        who,
+        format!("{:.0} s", filled.totals_seconds),
+        "all customers",
+    ));
     let per_device = filled.forecast_seconds * 1e3 / f64::from(sizes.dealer_site_devices);
     rows.push(BenchRow::new(
         "first forecasts",
