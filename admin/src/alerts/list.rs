@@ -120,6 +120,8 @@ pub struct AlertsToDo {
     pub count: u64,
     /// Five of them: the most urgent, and of those the newest.
     pub first: Vec<AlertLine>,
+    /// Five of those that say that a machine cannot print.
+    pub stopped: Vec<AlertLine>,
 }
 
 /// A part of the list. `open` is `todo`, `ordered`, `acknowledged` and `snoozed` together.
@@ -184,6 +186,10 @@ pub struct AlertFilter {
     #[arg(long)]
     #[param(inline)]
     pub severity: Option<AlertSeverity>,
+    /// Only open alerts that say that a machine cannot print
+    #[arg(long)]
+    #[param(required = false)]
+    pub stopped: bool,
     /// Words to find in the alert, its notes, its site, its customer and its device
     #[arg(long = "search", value_name = "WORDS")]
     pub q: Option<String>,
@@ -230,6 +236,9 @@ impl AlertFilter {
         }
         conditions.and_if("a.device = ?", non_empty(&self.device));
         conditions.and_if("lower(a.name) = lower(?)", non_empty(&self.rule));
+        if self.stopped {
+            conditions.and(format!("{STOPPED_SQL} = 1"));
+        }
         if let Some(least) = self.severity {
             conditions.and(format!("a.severity >= {}", least.number()));
         }
@@ -432,7 +441,7 @@ pub async fn count_alert_work(
 ) -> Result<[u64; 4], AdminStoreError> {
     let is_narrowed = [&filter.device, &filter.q].into_iter().any(|text| non_empty(text).is_some());
     let [unhandled, acknowledged, snoozed] =
-        if scope.caller.is_unrestricted() && !is_narrowed && filter.severity.is_none() {
+        if scope.caller.is_unrestricted() && !is_narrowed && filter.severity.is_none() && !filter.stopped {
             sum_site_counts(scope, non_empty(&filter.rule), now).await?
         } else {
             count_by_handling(scope, filter, now).await?
@@ -508,7 +517,9 @@ pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo,
 
     let [count, ..] = count_alert_work(&scope, &filter, now).await?;
     let first = filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?;
-    Ok(AlertsToDo { count, first })
+    let only_stopped = AlertFilter { stopped: true, ..filter };
+    let stopped = filtered_alerts(&scope, &only_stopped, ListPage::first(SUMMARY_ROWS), now).await?;
+    Ok(AlertsToDo { count, first, stopped })
 }
 
 /// A table of the open alerts in scope, in which a row stands for `number` alerts of the rule `name`.

@@ -162,6 +162,14 @@ async fn to_do_begins_with_stopped_machines_and_loses_ordered_toner_until_its_ma
     let limited = world.client(AdminRole::Operator, "Acme").await;
     assert_eq!(ids_to_do(&world.root).await, ["service", "silent", "supply/1"]);
 
+    let home = limited.send("GET /", "").await.text;
+    assert!(
+        home.find(">Stopped machines</h2>").unwrap() < home.find(">Alerts to do</h2>").unwrap(),
+        "{home}"
+    );
+    assert_eq!(home.matches(">Service needed").count(), 1, "{home}");
+    assert!(world.root.send("GET /alerts?stopped=true", "").await.text.contains(">To do (1)<"));
+
     let toner = json!({"supplies": toners(&["d1"])}).to_string();
     world.root.expect(200, "POST /api/v1/supplies/order", &toner).await;
     for client in [&world.root, &limited] {

@@ -128,7 +128,7 @@ impl AlertListPage<'_> {
     }
 
     fn is_filtered(&self) -> bool {
-        self.address.has_any(["site", "customer", "device", "rule", "severity", "q"])
+        self.address.has_any(["site", "customer", "device", "rule", "severity", "stopped", "q"])
             || self.value("managed") == "no"
             || self.pager.previous.is_some()
     }

@@ -4,6 +4,7 @@ use askama::Template;
 use axum::extract::State;
 use axum::response::Html;
 use jiff::tz::TimeZone;
+use quire_admin::alerts::AlertLine;
 use quire_admin::clock;
 use quire_admin::fleet::home::{self, HomeSummary};
 use quire_admin::fleet::open_checks::OpenChecks;
@@ -86,6 +87,12 @@ impl HomePage {
             && self.tiles().iter().all(|tile| tile.count == Some(0) || tile.href == NEW_HREF)
             && self.home.meters.count == 0
             && self.home.undelivered_bills.is_empty()
+    }
+
+    /// The first alerts to do, without those that the card of stopped machines shows.
+    fn other_alerts(&self) -> Vec<&AlertLine> {
+        let alerts = &self.home.alerts;
+        alerts.first.iter().filter(|alert| !alerts.stopped.contains(alert)).collect()
     }
 
     /// The sites that the page lists: those with problems, and then others while there is room.
