@@ -157,6 +157,7 @@ impl Site {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn encrypted_login_and_reads_on_one_path_pass_while_changes_there_are_blocked() {
     let Some(site) = Site::start(printers::single_page, APPROVED, PASSWORD).await else { return };
     let code = format!("login(); click(`#wipe`); let p = click(`#meters`, `#total`); {SET_TOTAL}");
@@ -173,6 +174,7 @@ async fn encrypted_login_and_reads_on_one_path_pass_while_changes_there_are_bloc
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn busy_printer_and_undeclared_login_cost_no_attempt_but_a_refusal_ends_them() {
     let Some(site) = Site::start(printers::single_page, APPROVED, "mistyped").await else { return };
 
@@ -198,6 +200,7 @@ async fn busy_printer_and_undeclared_login_cost_no_attempt_but_a_refusal_ends_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn frames_with_tokens_in_urls_are_read_without_showing_the_password_or_a_token() {
     let Some(site) = Site::start(printers::frames, APPROVED, PASSWORD).await else { return };
     let code = format!(
@@ -214,6 +217,7 @@ async fn frames_with_tokens_in_urls_are_read_without_showing_the_password_or_a_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn refusal_without_a_form_or_a_known_word_is_not_repeated() {
     let Some(site) = Site::start(printers::frames, APPROVED, "mistyped").await else { return };
     let header = format!("{FRAMES}{FRAMES_AFTER_LOGIN}");
@@ -224,6 +228,7 @@ async fn refusal_without_a_form_or_a_known_word_is_not_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn first_try_on_an_open_printer_names_the_missing_lines_and_logs_out() {
     let Some(site) = Site::start(printers::frames, OPEN, PASSWORD).await else { return };
 
@@ -240,6 +245,7 @@ async fn first_try_on_an_open_printer_names_the_missing_lines_and_logs_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn second_window_is_read_and_a_logout_that_asks_again_is_found_from_another_page() {
     let Some(site) = Site::start(printers::windows, APPROVED, PASSWORD).await else { return };
     let code = format!("login(); click(`#report`); let p = click(`#all`); {SET_TOTAL} page(`/help`);");
@@ -249,6 +255,7 @@ async fn second_window_is_read_and_a_logout_that_asks_again_is_found_from_anothe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn session_is_logged_out_after_an_error_a_timeout_and_the_browsers_death() {
     let Some(mut site) = Site::start(printers::single_page, APPROVED, PASSWORD).await else { return };
 
@@ -275,6 +282,7 @@ async fn session_is_logged_out_after_an_error_a_timeout_and_the_browsers_death()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn guest_login_shares_its_session_with_http_get_which_follows_only_listed_redirects() {
     let Some(site) = Site::start(printers::guest, APPROVED, PASSWORD).await else { return };
     let header = format!("{GUEST}//! logout: GET /exit\n");
@@ -295,6 +303,7 @@ async fn guest_login_shares_its_session_with_http_get_which_follows_only_listed_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn nothing_is_sent_without_approval_and_no_password_without_the_pinned_certificate() {
     let Some(site) = Site::start(printers::single_page, ListApproval::default(), PASSWORD).await else {
         return;

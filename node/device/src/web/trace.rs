@@ -45,6 +45,11 @@ impl PageTrace {
         let request = PageRequest { line, outcome };
         let requests = &mut self.0.lock().requests;
 
+        // An open printer's logout is blocked before it is recognised.
+        if matches!(outcome, RequestOutcome::Unlisted(_)) {
+            requests.retain(|known| known.outcome != RequestOutcome::Blocked || known.line != request.line);
+        }
+
         let is_repeated = outcome == RequestOutcome::Blocked && requests.contains(&request);
         if !is_repeated && requests.len() < MAX_REQUESTS {
             requests.push(request);
