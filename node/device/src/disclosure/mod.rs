@@ -20,7 +20,7 @@ use std::fmt;
 
 use percent_encoding::percent_decode_str;
 use quire_coordinator::privacy::MASK_PLACEHOLDER;
-use quire_proto::reading::Reading;
+use quire_proto::reading::{CounterField, Reading};
 
 use self::vocabulary::{MAX_DIGITS, MAX_NUMBERS, TERMS};
 use self::words::{MESSAGE_WORDS, PAGE_WORDS};
@@ -36,13 +36,22 @@ const MAX_NAME_WORD_CHARS: usize = 15;
 
 /// The error of a run on `reading`, without the printer's words that may be private.
 pub(crate) fn shareable_error(profile: &Profile, reading: &Reading, why: &dyn fmt::Display) -> String {
-    // A panel's text may consist of known words, and still must not be sent.
-    let mut error = why.to_string();
-    if let Some(display) = &reading.display {
-        error = error.replace(display, MASK_PLACEHOLDER);
-    }
+    let mut filter = TextFilter::new(&profile.source, reading);
+    filter.add_counters_of(reading);
 
-    TextFilter::new(&profile.source, reading).text(&error)
+    filter.text(&without_phrases(&why.to_string(), reading))
+}
+
+/// Replaces a reading's private texts that may have known words: that of the panel, and a name or location of several words.
+/// The site's masks would not recognise what [`TextFilter::text`] leaves of those.
+pub(crate) fn without_phrases(text: &str, reading: &Reading) -> String {
+    let facts = &reading.facts;
+    let model = facts.model.as_deref().unwrap_or_default();
+    let labels = [&facts.name, &facts.location].into_iter().flatten();
+    let phrases = labels.filter(|label| label.contains(' ') && !model.contains(label.as_str()));
+
+    let private = reading.display.iter().chain(phrases);
+    private.fold(text.to_owned(), |text, phrase| text.replace(phrase.as_str(), MASK_PLACEHOLDER))
 }
 
 /// Replaces the words that may be private with a placeholder.
@@ -80,6 +89,10 @@ impl TextFilter {
 
     pub(crate) fn add_count(&mut self, count: u64) {
         self.counts.insert(count);
+    }
+
+    pub(crate) fn add_counters_of(&mut self, reading: &Reading) {
+        self.counts.extend(CounterField::ALL.into_iter().filter_map(|field| field.get(&reading.counters)));
     }
 
     /// Filters free text. A part between blanks passes as a whole or not at all, so that no part of a name remains.

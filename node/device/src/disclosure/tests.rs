@@ -1,3 +1,5 @@
+use quire_proto::reading::Facts;
+
 use super::*;
 
 const JOB: &str = "jsmith Salaries-2026.xlsx PIN 739155";
@@ -25,6 +27,18 @@ fn error_keeps_the_words_of_its_source_and_of_quire_but_not_the_printers() {
 
     let difference = "1.3.6.1.2.1.43.10.2.1.4.1.1-1.3.6.1.4.1.9.1.0";
     assert_eq!(filter().text(difference), difference);
+}
+
+#[test]
+fn error_has_the_readings_counters_but_no_word_of_its_location_or_panel() {
+    let profile = Profile::parse("//! name: mine\n//! version: 1\n//! match: family hp\n").unwrap();
+    let facts = Facts { location: Some("Reception 3 East".to_owned()), ..Facts::default() };
+    let mut reading =
+        Reading { facts: facts.into(), display: Some("Printing report".to_owned()), ..Reading::default() };
+    reading.counters.total = Some(61_287);
+
+    let error = shareable_error(&profile, &reading, &"total 61287 at Reception 3 East shows Printing report");
+    assert_eq!(error, "total 61287 at … shows …");
 }
 
 #[test]

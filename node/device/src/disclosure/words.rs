@@ -2,10 +2,11 @@
 
 /// The words on the links and buttons of printers' pages.
 pub(super) const PAGE_WORDS: &str = "\
-    account admin administrator advanced app back billing cancel cgi check configuration consumables continue data \
-    details diagnostics english general guest help home htm html index info information json language last log login \
-    logoff logon logout management menu meter meters monitor more next overview password properties refresh reset \
-    set settings setup sign signin signout since start state statistics status submit summary tab tools user view xml";
+    account address admin administrator advanced app back billing book cancel cgi check configuration consumables \
+    continue data details diagnostics display english general guest help home htm html index info information json \
+    language last log login logoff logon logout mac management menu meter meters monitor more next overview \
+    password properties refresh reset set settings setup sign signin signout since start state statistics status \
+    submit summary tab tools user view xml";
 
 /// The words of the errors of Quire and of Rhai, and of the values that Rhai prints.
 pub(super) const MESSAGE_WORDS: &str = "\

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
-use quire_coordinator::privacy::MASK_PLACEHOLDER;
 use quire_proto::reading::{CounterField, Reading, split_extra_counters};
 use quire_proto::upstream::{ProfileTry, TriedRequest, TriedValue};
 use quire_snmp::{SnmpRequest, SnmpValue};
 
 use super::AttemptedRead;
 use super::trace::TracedRun;
-use crate::disclosure::{DeviceDocument, TextFilter};
+use crate::disclosure::{DeviceDocument, TextFilter, without_phrases};
 use crate::script::Profile;
 use crate::web::{PageReport, PageRequest, RequestOutcome};
 
@@ -53,14 +52,9 @@ pub(super) fn describe(
     let needs_approval = web.needs_approval.unwrap_or_default();
     filter.add_known(&needs_approval);
 
-    // A panel's text may consist of known words.
-    let displays = Vec::from_iter(
-        [Some(before), read.reading.as_ref()].into_iter().flatten().flat_map(|it| &it.display),
-    );
     let shown = |text: &str| {
-        filter.text(
-            &displays.iter().fold(text.to_owned(), |text, display| text.replace(*display, MASK_PLACEHOLDER)),
-        )
+        let readings = [Some(before), read.reading.as_ref()].into_iter().flatten();
+        filter.text(&readings.fold(text.to_owned(), |text, reading| without_phrases(&text, reading)))
     };
 
     let run = traced.run.as_ref();
@@ -94,9 +88,7 @@ fn filter_for(
         for text in [&facts.name, &facts.location, &facts.asset, &reading.display] {
             filter.add_received(text.as_deref().unwrap_or_default());
         }
-        CounterField::ALL.into_iter().filter_map(|field| field.get(&reading.counters)).for_each(|count| {
-            filter.add_count(count);
-        });
+        filter.add_counters_of(reading);
     }
 
     for object in &traced.objects {
