@@ -79,6 +79,17 @@
       sessionStorage.setItem(draftKey, JSON.stringify({ base: editor.defaultValue, text: editor.value }));
     });
 
+    // The editor has no line numbers, so a button with `data-editor-line` selects the line of an error.
+    document.addEventListener("click", ({ target }) => {
+      if (!target.dataset.editorLine) return;
+      const lines = editor.value.split("\n");
+      const index = Math.min(target.dataset.editorLine, lines.length) - 1;
+      const start = lines.slice(0, index).reduce((length, line) => length + line.length + 1, 0);
+      editor.focus();
+      editor.setSelectionRange(start, start + (lines[index]?.length ?? 0));
+      editor.scrollTop = editor.scrollHeight * index / lines.length - editor.clientHeight / 2;
+    });
+
     // A button with `data-header-line` adds its line to the header. With `data-replaces`, the lines of the same key go.
     document.addEventListener("click", ({ target }) => {
       if (target.hasAttribute("data-drop-draft")) sessionStorage.removeItem(draftKey);

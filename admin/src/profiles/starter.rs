@@ -17,9 +17,9 @@ const HINTS: &str = r##"
 // For a counter on a web page, write code:
 //   let rows = html(page("/usage.html").html).rows("tr");
 //   for row in rows {
-//       if row.len() == 2 && means(row[0], "total") {
-//           meter("total", count(row[1]), "/usage.html#total");
-//       }
+//     if row.len() == 2 && means(row[0], "total") {
+//       meter("total", count(row[1]), "/usage.html");
+//     }
 //   }
 //
 // Behind a login form, list the requests in the header:

@@ -94,6 +94,7 @@ async fn fix_page_shows_a_printers_own_results_as_text() {
         &page,
         &["no &#60;table&#62;", "// &#60;/textarea&#62;", "&#60;i&#62;logged", "0 made, 2 blocked"],
     );
+    assert_has(&page, &["Show line 3"]);
     assert!(page.contains("allow: GET /data/counters") && !page.contains("allow: POST"), "{page}");
     assert_eq!(ann.send(&format!("GET {FIX}/test?job={failed}"), "").await.status, 303);
 

@@ -223,7 +223,7 @@ pub(super) fn describe_result(job: &JobLine) -> String {
             meters.iter().map(|meter| format!("{} {}", meter.name, meter.value)).collect();
         let meters = sentence(&named.join(", "));
         return if job.has_failed_profile() {
-            format!("{} {meters}", reword(detail, job.coded.as_ref()))
+            format!("{}. {meters}", reword(detail, job.coded.as_ref()).trim_end_matches('.'))
         } else {
             meters
         };

@@ -29,7 +29,7 @@ use crate::support;
 
 /// Stands for the address in all texts.
 const THIS_ADDRESS: &str = "This address";
-const NOT_SEARCHED: &str = "nothing was sent, because this address is not searched: add its network first";
+const NOT_SEARCHED: &str = "nothing was sent, because this address is not searched: add its network, and check that it is not excluded";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than the nodes' two calls, for the address and for its neighbours.

@@ -128,7 +128,7 @@ struct SourcePage {
     head: SiteHeader,
     profile: ReportedProfile,
     source: Option<String>,
-    /// Absent for a viewer.
+    /// Absent for a viewer, and without other sites.
     choices: Option<SiteChoices>,
 }
 
@@ -168,6 +168,7 @@ pub(super) async fn show_source(
         true => Some(SiteChoices::load(&caller, &head.site, None).await?.without_current()),
         false => None,
     };
+    let choices = choices.filter(|choices| !choices.likely.is_empty());
     render(&SourcePage { frame: caller.frame(), head, profile, source, choices })
 }
 

@@ -89,6 +89,13 @@ impl FixPage {
         if self.device.known("counters.total") || self.head.why_not("try").is_some() { "" } else { "/" }
     }
 
+    /// The line of the profile that the error of the last try names.
+    fn failed_line(&self) -> Option<u32> {
+        let error = self.attempt.view.as_ref().filter(|_| !self.attempt.is_done())?.job.detail.as_deref()?;
+        let number_at = |rest: &str| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u32>().ok();
+        error.split("line ").skip(1).find_map(number_at)
+    }
+
     fn profile_names(&self) -> Vec<&str> {
         let profiles = self.head.report().into_iter().flat_map(|report| &report.profiles);
         let mut names: Vec<&str> = profiles.map(|profile| profile.name.as_str()).collect();
