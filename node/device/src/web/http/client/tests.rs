@@ -89,10 +89,11 @@ async fn https_device_with_only_suites_that_rustls_lacks_is_read_and_fingerprint
         ("rsa:2048", "AES256-SHA", true),
         ("rsa:1024", "AES128-SHA256:@SECLEVEL=0", true),
         ("rsa:2048", "ECDHE-RSA-AES128-SHA256", true),
-        ("rsa:2048", "DHE-RSA-AES128-GCM-SHA256", false),
+        ("rsa:2048", "ECDHE-RSA-AES128-GCM-SHA256 -groups P-521", false),
     ];
     for (key, ciphers, is_old) in cases {
-        let Some(server) = OpensslServer::start(key, &["-tls1_2", "-cipher", ciphers]) else { return };
+        let options: Vec<&str> = ["-tls1_2", "-cipher"].into_iter().chain(ciphers.split(' ')).collect();
+        let Some(server) = OpensslServer::start(key, &options) else { return };
 
         let (reading, findings) = server.read().await;
 
