@@ -11,7 +11,7 @@ use tower::BoxError;
 use tower::util::MapRequestLayer;
 
 use super::system_tls::{self, SystemTlsClient};
-use super::{Fingerprint, WebError, is_secure, tls};
+use super::{Fingerprint, WebError, tls};
 use crate::web::connections;
 
 /// Timeout of one response. A sleeping LaserJet needs 2 to 5 seconds to wake.
@@ -176,10 +176,12 @@ pub(super) fn is_tls_error(error: &SendError) -> bool {
     error.causes().any(|cause| cause.is::<rustls::Error>())
 }
 
-/// Whether a server that may speak TLS refused the handshake.
-pub(super) fn is_refused_handshake(error: &SendError, url: &Url) -> bool {
+/// Whether a server that may speak TLS refused the handshake. `expects_tls` is false if TLS was only a guess.
+pub(super) fn is_refused_handshake(error: &SendError, url: &Url, expects_tls: bool) -> bool {
     use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible, PeerMisbehaved};
-    let Some(port) = url.port_or_known_default().filter(|_| url.scheme() == "https") else { return false };
+    if url.scheme() != "https" {
+        return false;
+    }
     let closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
 
     match error.causes().find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
@@ -189,8 +191,8 @@ pub(super) fn is_refused_handshake(error: &SendError, url: &Url) -> bool {
             *reason != rustls::CertificateError::ApplicationVerificationFailure
         }
         Some(_) => false,
-        // On other ports, this is how a server without TLS answers a handshake.
-        None => error.is_connect() && is_secure(port) && has_io_kind(error, &closed),
+        // This is also how a server without TLS answers a handshake.
+        None => error.is_connect() && expects_tls && has_io_kind(error, &closed),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use reqwest::{Request, Response};
 
 use super::client::{self, DeviceClient, SendError};
-use super::{HttpSession, PortOutcome, hello, system_tls};
+use super::{HttpSession, PortOutcome, hello, is_secure, system_tls};
 
 impl HttpSession {
     /// Sends a request with the first TLS settings that the device accepts. It is sent again only after a failed
@@ -17,9 +17,11 @@ impl HttpSession {
             return Box::pin(self.client.execute_with_system_tls(request)).await;
         }
 
+        // The session leaves its first port only for a redirect, or for a port that is known to speak TLS.
+        let expects_tls = is_secure(port) || port != self.start_port;
         let retry = request.try_clone();
         let refusal = match self.execute_with_rustls(request).await {
-            Err(error) if client::is_refused_handshake(&error, &url) => error,
+            Err(error) if client::is_refused_handshake(&error, &url, expects_tls) => error,
             sent => return sent,
         };
         let old = self.probe_tls(port).await;

@@ -5,11 +5,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Redirect};
 use quire_proto::reading::{Reading, Via};
 use quire_test_support::{Need, skip};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
+use crate::web::http::tests::serve;
 use crate::web::http::{HttpAccess, HttpSession, PortObserver, PortOutcome, WebError, check_port};
 use crate::web::{RequestPacer, WebFindings, WebReadOptions, fill_gaps};
 
@@ -102,6 +105,47 @@ async fn https_device_with_only_suites_that_rustls_lacks_is_read_and_fingerprint
         let reported = Handshake { is_old, has_certificate: true };
         assert_eq!(checked_handshakes(server.port).await, [reported], "{ciphers}");
     }
+}
+
+/// Forwards connections to the TLS server on `port`, but hangs up where that server begins with an alert.
+async fn without_alerts(port: u16) -> u16 {
+    const HANDSHAKE_RECORD: u8 = 22;
+
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let own_port = listener.local_addr().unwrap().port();
+    let forward = move |mut client: TcpStream| async move {
+        let mut server = TcpStream::connect((HOST, port)).await?;
+        let mut hello = vec![0; 4096];
+        let length = client.read(&mut hello).await?;
+        server.write_all(&hello[..length]).await?;
+
+        if server.read_u8().await? == HANDSHAKE_RECORD {
+            client.write_u8(HANDSHAKE_RECORD).await?;
+            tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+        }
+        Ok::<(), std::io::Error>(())
+    };
+
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client));
+        }
+    });
+    own_port
+}
+
+#[tokio::test]
+async fn old_tls_that_hangs_up_without_an_alert_is_read_after_a_redirect_to_any_port() {
+    let options = ["-tls1_2", "-cipher", "AES128-GCM-SHA256"];
+    let Some(server) = OpensslServer::start("rsa:2048", &options) else { return };
+    let tls_port = without_alerts(server.port).await;
+    let target = format!("https://{HOST}:{tls_port}/etc/mnt_info.csv");
+    let plain_port = serve(move |_: Request| Redirect::temporary(&target).into_response()).await;
+
+    let access = HttpAccess { ip: HOST, ports: vec![plain_port, tls_port], login: None, pin: None };
+    let page = HttpSession::new(access, plain_port).unwrap().get("/", None).await.unwrap();
+
+    assert!(page.text.contains("HL-1210W"), "{page:?}");
 }
 
 #[tokio::test]
