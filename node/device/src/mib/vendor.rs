@@ -79,6 +79,9 @@ pub(crate) struct Brand {
     /// Prefixes of MAC addresses that only this brand's own network cards have.
     #[serde(default)]
     macs: Vec<[u8; 3]>,
+    /// What stands before the MAC address, or its end, in the host names that the factory gives.
+    #[serde(default)]
+    hosts: Vec<String>,
     /// Prefixes of the sysDescr of this brand's printers.
     #[serde(default)]
     pub(crate) descr: Vec<String>,
@@ -117,6 +120,11 @@ impl VendorTable {
     /// The brand that made the network card with this address.
     pub(crate) fn brand_by_mac(&self, mac: Mac) -> Option<&Brand> {
         self.brand.iter().find(|brand| brand.macs.iter().any(|prefix| mac.octets().starts_with(prefix)))
+    }
+
+    /// The brand whose factory begins host names with exactly this text.
+    pub(crate) fn brand_by_host_prefix(&self, prefix: &str) -> Option<&Brand> {
+        self.brand.iter().find(|brand| brand.hosts.iter().any(|host| host == prefix))
     }
 
     /// The brand that a family has when nothing else names one.

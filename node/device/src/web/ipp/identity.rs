@@ -101,7 +101,7 @@ fn is_device_id(value: &str) -> bool {
 }
 
 /// The brand in a name that a factory gave: a brand before the model or the end of the MAC address (`OKI-C822-1A2B3C`),
-/// or a whole MAC address (`BRN0080771A2B3C`). A name such as `Sharp corner` gives none.
+/// a brand's own prefix (`RNP1A2B3C`), or a whole MAC address (`ET0004001A2B3C`). A name such as `Sharp corner` gives none.
 fn brand_of_factory_name(name: &str, model: Option<&str>) -> Option<&'static str> {
     /// A shorter model may be in a name by chance.
     const MIN_MODEL_BYTES: usize = 3;
@@ -117,5 +117,9 @@ fn brand_of_factory_name(name: &str, model: Option<&str>) -> Option<&'static str
     let before_model = brand_in(name).filter(|_| has_model);
     let before_address = || brand_in(split_hex(6)?.0);
     let by_address = || Some(VENDORS.brand_by_mac(Mac::new(&split_hex(12)?.1)?)?.name.as_str());
-    before_model.or_else(before_address).or_else(by_address)
+    let by_prefix = |digits: usize| Some(VENDORS.brand_by_host_prefix(split_hex(digits)?.0)?.name.as_str());
+    before_model
+        .or_else(before_address)
+        .or_else(|| [6, 12].into_iter().find_map(by_prefix))
+        .or_else(by_address)
 }
