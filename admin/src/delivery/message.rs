@@ -285,8 +285,8 @@ impl QueuedRow {
             (false, false) => "Opened",
         };
         let fields = [
-            ("Severity", self.severity().to_string()),
             ("Who acts", self.who_acts().unwrap_or_default().to_owned()),
+            ("Severity", self.severity().to_string()),
             ("Model", one_line(&self.model)),
             ("Serial number", one_line(&self.serial)),
             ("Equipment ID", one_line(&self.equipment_id)),

@@ -101,8 +101,9 @@ async fn alerts_are_searched_sorted_paged_acknowledged_and_snoozed() {
     database::execute(dir.path(), set_up).await;
     let client = operator(&admin).await;
 
-    let first = &client.expect(200, "GET /api/v1/alerts", "").await[0];
-    let shown = ["customer", "model", "serial", "location", "work"].map(|key| first[key].as_str().unwrap());
+    assert_eq!(listed(&client, "").await, "cab", "a warning comes before low toner");
+    let toner = &client.expect(200, "GET /api/v1/alerts", "").await[1];
+    let shown = ["customer", "model", "serial", "location", "work"].map(|key| toner[key].as_str().unwrap());
     assert_eq!(shown, ["Default", "HP LaserJet M605", "SN1", "Küche", "todo"]);
 
     for (query, wanted) in [
@@ -114,7 +115,7 @@ async fn alerts_are_searched_sorted_paged_acknowledged_and_snoozed() {
         ("managed=no", "c"),
         ("sort=serial", "bac"),
         ("sort=serial&desc=true&limit=2&after=1", "ab"),
-        ("sort=location&desc=true", "abc"),
+        ("sort=location&desc=true", "acb"),
         ("sort=rule&desc=true", "cab"),
     ] {
         assert_eq!(listed(&client, query).await, wanted, "{query}");
@@ -130,7 +131,7 @@ async fn alerts_are_searched_sorted_paged_acknowledged_and_snoozed() {
     act(&client, 404, json!({"ids": ["a", "unknown"], "action": "acknowledge"})).await;
     act(&client, 400, json!({"ids": ["a"], "action": "snooze", "for": "400d"})).await;
     act(&client, 400, json!({"ids": ["a"], "action": "note", "note": " "})).await;
-    assert_eq!(listed(&client, "state=todo").await, "abc");
+    assert_eq!(listed(&client, "state=todo").await, "cab");
     act(&client, 200, json!({"ids": ["a"], "action": "acknowledge", "note": "=called\n<Ann>"})).await;
     act(&client, 200, json!({"ids": ["b"], "action": "snooze", "for": "2 hours"})).await;
     let queries = ["state=todo", "state=acknowledged", "state=snoozed", "q=called"];

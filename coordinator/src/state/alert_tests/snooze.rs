@@ -8,6 +8,8 @@ use crate::alert::snooze;
 use crate::store::loss_list;
 
 const UNTIL: u64 = 900_000;
+/// A fall from a higher level would wait for further readings.
+const ENOUGH: u8 = 20;
 const LOSS: &str = "network/*/refused";
 
 /// A site whose printers have the hosts 10 and 200, and enough toner.
@@ -19,8 +21,8 @@ struct Site {
 impl Site {
     fn new() -> Site {
         let mut site = Site { state: StateFixture::new(), seq: 0 };
-        site.set_level(10, 80);
-        site.set_level(200, 80);
+        site.set_level(10, ENOUGH);
+        site.set_level(200, ENOUGH);
         site
     }
 
@@ -106,10 +108,10 @@ fn open_alert_follows_the_severity_of_its_rule_without_a_message() {
 #[test]
 fn snoozed_network_sends_only_what_is_still_open_at_the_end() {
     let mut site = Site::new();
-    site.set_level(11, 80);
+    site.set_level(11, ENOUGH);
     site.begin(of_network("10.0.0.0/25"));
 
-    for (host, percent) in [(10, 5), (11, 5), (11, 100)] {
+    for (host, percent) in [(10, 5), (11, 5), (11, ENOUGH)] {
         site.set_level(host, percent);
         assert!(site.is_quiet(), "{host} at {percent} %");
     }
@@ -135,7 +137,7 @@ fn snoozed_printer_that_flaps_is_cleared_once_for_those_who_had_its_alert() {
     site.begin(AlertSnooze { device, ..AlertSnooze::default() });
 
     let mut sent = Vec::new();
-    for percent in [100, 5, 100] {
+    for percent in [ENOUGH, 5, ENOUGH] {
         site.set_level(10, percent);
         sent.extend(site.send());
     }
@@ -178,7 +180,7 @@ fn acknowledgement_outlasts_a_shorter_snooze_and_is_removed_with_its_last_alert(
     assert!(site.is_quiet());
 
     let remaining = [10, 200].map(|host| {
-        site.set_level(host, 100);
+        site.set_level(host, ENOUGH);
         snooze::list(&site.state.tables).unwrap().len()
     });
     assert_eq!(remaining, [1, 0]);
