@@ -78,9 +78,9 @@ pub(crate) fn begin(
     store(tables, snoozes, &changed);
     remove_unused_acknowledgements(tables)?;
 
-    let until = Millis(asked.until_ms).rfc3339();
+    let until = Millis(asked.until_ms).rfc3339()[.."YYYY-MM-DDThh:mm".len()].replace('T', " ");
     let held = counted(&(held as u64), "open alert");
-    let what = format!("{} {} until {until} ({held}): {}", verb(asked), asked.about, asked.reason);
+    let what = format!("{} {} until {until} UTC ({held}): {}", verb(asked), asked.about, asked.reason);
     audit(tables, index, at_ms, &asked.by, what.clone());
     Ok(Answer::Changes(what))
 }

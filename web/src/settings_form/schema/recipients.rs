@@ -4,7 +4,7 @@ use crate::settings_form::spec::FieldKind::{Choice, Flag, Mailboxes, Names, Text
 use crate::settings_form::spec::{CardGroup, Options, RowsSpec, SectionSpec, field};
 
 const LEAST_SEVERITIES: Options = &[
-    ("", "All alerts, or only the rules below"),
+    ("", "All, or only the named rules"),
     ("critical", "Critical alerts"),
     ("warning", "Warnings and critical alerts"),
     ("info", "All alerts"),
