@@ -35,8 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let path = format!(".quire.upstream.v1.{}", message.name());
         builder = builder.message_attribute(path, format!("{derives} #[serde(default)]"));
     }
-    for field in
-        ["JobOutput.tried", "JobOutput.recording", "JobOutput.diagnosis", "AddressFinding.credential_works"]
+    for field in ["JobOutput.tried", "JobOutput.recording", "JobOutput.diagnosis", "AddressFinding.accepted"]
     {
         let path = format!(".quire.upstream.v1.{field}");
         builder = builder.field_attribute(path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);

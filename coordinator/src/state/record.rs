@@ -416,10 +416,9 @@ fn update_face_row(
     }
     let Some(identity) = reading.parsed.identity() else { return Ok(()) };
 
-    let latest = if order.is_newest {
-        faces::strip_identity(device)
-    } else {
-        device_row_from_reading(reading, order.at_ms)
+    let latest = match order.is_newest {
+        true => faces::strip_identity(device),
+        false => device_row_from_reading(reading, order.at_ms),
     };
     faces::update_latest(tables, face, &identity.reading, latest, order.is_newest, meta.cluster_version)
 }

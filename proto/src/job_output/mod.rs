@@ -57,7 +57,7 @@ impl PageOutline {
 
 impl AddressFinding {
     pub fn accepts_credential(&self) -> bool {
-        self.credential_works == Some(true)
+        self.accepted == Some(true)
     }
 
     /// Whether a printer answers.
@@ -78,7 +78,7 @@ impl AddressFinding {
         AddressFinding {
             what: what.to_owned(),
             remedy: remedy.to_owned(),
-            credential_works: Some(true),
+            accepted: Some(true),
             ..Self::default()
         }
     }
@@ -100,7 +100,7 @@ impl AddressFinding {
             what: what.to_owned(),
             remedy: remedy.to_owned(),
             reason,
-            credential_works: Some(false),
+            accepted: Some(false),
             ..Self::default()
         }
     }

@@ -1,3 +1,5 @@
+//! Tests of the filter and of the outlines of pages.
+
 use quire_proto::reading::Facts;
 
 use super::*;

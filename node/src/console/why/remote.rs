@@ -195,7 +195,7 @@ fn to_finding(mut answer: AddressAnswer) -> AddressFinding {
         nodes,
         device: answer.device.unwrap_or_default(),
         network: answer.network.unwrap_or_default(),
-        credential_works: None,
+        accepted: None,
     }
 }
 
@@ -220,7 +220,7 @@ pub(in crate::console) async fn test_credential(
 
         let AddressFinding { whereabouts, network, .. } = to_finding(silent);
         finding = AddressFinding { whereabouts, network, ..tested };
-        if finding.credential_works == Some(true) {
+        if finding.accepted == Some(true) {
             break;
         }
     }

@@ -144,7 +144,7 @@ impl JobRunner {
         let test = id.to_owned();
         self.finish_later(id, async move {
             let output = answer.await?;
-            if let Some(finding) = output.diagnosis.as_ref().filter(|it| it.credential_works == Some(true)) {
+            if let Some(finding) = output.diagnosis.as_ref().filter(|it| it.accepted == Some(true)) {
                 tested.keep(AcceptedCredential {
                     test,
                     at: clock::now(),
@@ -299,7 +299,7 @@ fn summarise(output: &JobOutput) -> (bool, String) {
     }
 
     match &output.diagnosis {
-        Some(finding) => (finding.credential_works != Some(false), finding.what.clone()),
+        Some(finding) => (finding.accepted != Some(false), finding.what.clone()),
         None => (true, format!("got {} lines", output.log.len())),
     }
 }

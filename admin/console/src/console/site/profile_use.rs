@@ -25,7 +25,7 @@ pub(super) fn with_line_feeds(source: &str) -> String {
     source.replace("\r\n", "\n")
 }
 
-pub(super) struct SiteChoice {
+pub(super) struct UploadTarget {
     pub(super) name: String,
     /// The customer, and how many printers of the model the site has.
     pub(super) detail: String,
@@ -33,24 +33,24 @@ pub(super) struct SiteChoice {
 }
 
 /// The sites in the caller's scope that take jobs.
-pub(super) struct SiteChoices {
+pub(super) struct UploadTargets {
     /// The page's own site, and then those with the model.
-    pub(super) likely: Vec<SiteChoice>,
-    pub(super) others: Vec<SiteChoice>,
+    pub(super) likely: Vec<UploadTarget>,
+    pub(super) others: Vec<UploadTarget>,
 }
 
-impl SiteChoices {
+impl UploadTargets {
     pub(super) async fn load(
         caller: &AdminCaller,
         current: &SiteLine,
         model: Option<&str>,
-    ) -> Result<SiteChoices, PageError> {
+    ) -> Result<UploadTargets, PageError> {
         let printers = match model {
             Some(model) => sites_with_model(&caller.store, model).await?,
             None => BTreeMap::new(),
         };
 
-        let mut choices = SiteChoices { likely: Vec::new(), others: Vec::new() };
+        let mut choices = UploadTargets { likely: Vec::new(), others: Vec::new() };
         for site in open_sites(caller).await? {
             let is_current = site.key == current.key;
             let count = printers.get(&site.key);
@@ -60,7 +60,7 @@ impl SiteChoices {
             };
 
             let list = if is_current || count.is_some() { &mut choices.likely } else { &mut choices.others };
-            list.push(SiteChoice { name: site.name, detail, is_current });
+            list.push(UploadTarget { name: site.name, detail, is_current });
         }
 
         choices.likely.sort_by_key(|choice| !choice.is_current);
@@ -68,8 +68,8 @@ impl SiteChoices {
     }
 
     /// Lists the other sites alone, for a profile that the page's own site has already.
-    pub(super) fn without_current(self) -> SiteChoices {
-        SiteChoices { likely: self.others, others: Vec::new() }
+    pub(super) fn without_current(self) -> UploadTargets {
+        UploadTargets { likely: self.others, others: Vec::new() }
     }
 }
 

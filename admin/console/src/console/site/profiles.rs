@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::console::job_view::FollowedJob;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::find_device;
-use crate::console::site::profile_use::SiteChoices;
+use crate::console::site::profile_use::UploadTargets;
 use crate::console::site::{SiteHeader, SiteResult, actions, render};
 use crate::console::{AdminCaller, PageError, PageFrame, sentence};
 
@@ -129,7 +129,7 @@ struct SourcePage {
     profile: ReportedProfile,
     source: Option<String>,
     /// Absent for a viewer, and without other sites.
-    choices: Option<SiteChoices>,
+    choices: Option<UploadTargets>,
 }
 
 #[derive(Default, Deserialize)]
@@ -165,7 +165,7 @@ pub(super) async fn show_source(
 
     head.back = source_href(&head, &profile);
     let choices = match head.can_operate {
-        true => Some(SiteChoices::load(&caller, &head.site, None).await?.without_current()),
+        true => Some(UploadTargets::load(&caller, &head.site, None).await?.without_current()),
         false => None,
     };
     let choices = choices.filter(|choices| !choices.likely.is_empty());

@@ -30,7 +30,7 @@ use self::outcome::JobOutcome;
 use self::tried::TriedView;
 use crate::console::job_view::FollowedJob;
 use crate::console::list::{CsvDownload, ListAddress, TableColumn};
-use crate::console::site::profile_use::{MAX_FORM_BYTES, SiteChoices, with_line_feeds};
+use crate::console::site::profile_use::{MAX_FORM_BYTES, UploadTargets, with_line_feeds};
 use crate::console::site::{SiteHeader, SiteResult, actions, device, render};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 
@@ -68,7 +68,7 @@ struct FixPage {
     source: String,
     attempt: JobOutcome,
     tried: Option<TriedView>,
-    choices: SiteChoices,
+    choices: UploadTargets,
     log: JobOutcome,
 }
 
@@ -145,7 +145,7 @@ async fn show(
         frame: caller.frame(),
         device: JsonRow::of(&line),
         profile_error: head.profile_error(&line.id).map(str::to_owned),
-        choices: SiteChoices::load(&caller, &head.site, line.model.as_deref()).await?,
+        choices: UploadTargets::load(&caller, &head.site, line.model.as_deref()).await?,
         head,
         device_href,
         record,
