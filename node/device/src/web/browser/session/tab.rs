@@ -1,6 +1,6 @@
 //! The browser's page of a session. Its requests are answered through the [`RequestFilter`].
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
 use chromiumoxide::Command;
@@ -10,8 +10,9 @@ use chromiumoxide::cdp::browser_protocol::fetch::{
 use chromiumoxide::cdp::browser_protocol::inspector::EventTargetCrashed;
 use chromiumoxide::cdp::browser_protocol::network::{ErrorReason, ResourceType};
 use chromiumoxide::cdp::browser_protocol::page::{
-    AddScriptToEvaluateOnNewDocumentParams, EventJavascriptDialogOpening, FrameId,
-    HandleJavaScriptDialogParams, NavigateParams,
+    AddScriptToEvaluateOnNewDocumentParams, EventFrameDetached, EventFrameStartedLoading,
+    EventFrameStoppedLoading, EventJavascriptDialogOpening, FrameId, HandleJavaScriptDialogParams,
+    NavigateParams,
 };
 use chromiumoxide::cdp::js_protocol::runtime::EvaluateParams;
 use data_encoding::BASE64;
@@ -36,6 +37,8 @@ const WINDOWS_AS_FRAMES: &str = include_str!("windows.js");
 
 /// How often a condition is tested while the page works.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A browser that needs longer to show a page's state may not have handled the last response yet.
+const SLOW_LOOK: Duration = Duration::from_millis(250);
 /// The longest HTML and text of a page: what a script's string can hold.
 pub(super) const MAX_PAGE_CHARS: usize = 256 << 10;
 /// Further requests are blocked at once.
@@ -66,6 +69,8 @@ pub(super) struct Tab {
     page: DevToolsSession,
     events: DevToolsEvents,
     main_frame: Option<FrameId>,
+    /// Until a frame has its new document, the old one looks complete.
+    loading_frames: HashSet<FrameId>,
     active_at: Instant,
     /// The status of the main frame's document.
     pub(super) status: u16,
@@ -89,6 +94,7 @@ impl Tab {
             page,
             events,
             main_frame: None,
+            loading_frames: HashSet::new(),
             active_at: Instant::now(),
             status: 0,
             blocked_page: None,
@@ -160,6 +166,7 @@ impl Tab {
         self.active_at = Instant::now();
         // The time that the printer takes to answer does not count.
         let mut served_for = Duration::ZERO;
+        let mut has_looked = false;
         loop {
             self.serve_for(filter, POLL_INTERVAL).await?;
             served_for += POLL_INTERVAL;
@@ -168,12 +175,16 @@ impl Tab {
                 continue;
             }
 
+            let asked_at = Instant::now();
             let state = self.look(filter).await?;
-            let is_ready =
-                state.is_loaded || state.problem.is_some() && !state.missing || !self.held.is_empty();
-            if is_late || is_ready && self.active_at.elapsed() >= QUIET_PERIOD {
+            let is_current = self.active_at < asked_at && (has_looked || asked_at.elapsed() < SLOW_LOOK);
+            let is_loaded = state.is_loaded && self.loading_frames.is_empty();
+            let is_ready = is_loaded || state.problem.is_some() && !state.missing || !self.held.is_empty();
+            if is_late || is_ready && is_current {
                 return Ok(state);
             }
+
+            has_looked = true;
             // Each look costs DevTools traffic, so the next one waits for another quiet period.
             self.active_at = Instant::now();
         }
@@ -241,6 +252,13 @@ impl Tab {
         if let Some(paused) = message.event::<EventRequestPaused>() {
             self.answer(filter, paused).await?;
             self.active_at = Instant::now();
+        } else if let Some(started) = message.event::<EventFrameStartedLoading>() {
+            self.loading_frames.insert(started.frame_id);
+        } else if let Some(stopped) = message.event::<EventFrameStoppedLoading>() {
+            self.loading_frames.remove(&stopped.frame_id);
+            self.active_at = Instant::now();
+        } else if let Some(detached) = message.event::<EventFrameDetached>() {
+            self.loading_frames.remove(&detached.frame_id);
         } else if message.is::<EventTargetCrashed>() {
             return Err(BrowserError::TooBig);
         } else if message.is::<EventJavascriptDialogOpening>() {
