@@ -278,12 +278,21 @@ impl Habit {
         Habit { silent_hours, usual_silence_ms, causes, hidden_until_ms }
     }
 
+    fn was_watched_for_a_week(&self, since_ms: u64, watched_from_ms: u64) -> bool {
+        since_ms.saturating_sub(watched_from_ms.max(self.hidden_until_ms)) >= WEEK_MS
+    }
+
+    /// Whether it was known at `since_ms` if the printer is off at night.
+    pub(super) fn knows_nights(&self, since_ms: u64, watched_from_ms: u64) -> bool {
+        self.was_watched_for_a_week(since_ms, watched_from_ms) || self.silent_hours.longest_day_outside() < 24
+    }
+
     /// The working days for which a silence has been suspect, if nothing shows its cause.
     ///
     /// A printer that was watched for less than a week may be off at weekends. For any other, the night or weekend after a missed
     /// hour counts too, once the printer is expected again.
     pub(super) fn unexplained_days(&self, silence_ms: Range<u64>, watched_from_ms: u64) -> f64 {
-        if silence_ms.start.saturating_sub(watched_from_ms.max(self.hidden_until_ms)) < WEEK_MS {
+        if !self.was_watched_for_a_week(silence_ms.start, watched_from_ms) {
             let mut cautious = self.clone();
             WEEKEND.for_each(|hour| cautious.silent_hours.insert(hour));
             return cautious.overdue(silence_ms).days();

@@ -6,7 +6,7 @@ use quire_proto::store::LossRow;
 
 use super::cause::{self, Cause, CauseKind};
 use super::chance;
-use super::habit::SILENT_DAYS;
+use super::habit::{HOUR_MS, SILENT_DAYS};
 use super::range;
 use super::site::{SilentPrinter, SiteSilence};
 use crate::store::alert_keys::HIDDEN_SUFFIX;
@@ -14,6 +14,8 @@ use crate::store::rows::DAY_MS;
 
 /// The part of their day that printers miss before they are told without a cause. It is longer than any night.
 pub(super) const UNEXPLAINED_DAYS: f64 = 0.75;
+/// A printer with known nights joins such a loss once it is so late. Its first mail then counts printers of all habits.
+const LATE_MS: u64 = 2 * HOUR_MS;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loss(pub(super) LossRow);
@@ -104,7 +106,8 @@ impl Loss {
         }
 
         let members = self.extent.as_ref().map_or(0, |extent| extent.printers);
-        printer.unexplained_days >= UNEXPLAINED_DAYS
+        let is_late = printer.has_known_nights && printer.overdue.expected_ms >= LATE_MS;
+        (is_late || printer.unexplained_days >= UNEXPLAINED_DAYS)
             && printer.overdue.is_expected
             && site.is_settled(printer)
             && (range.is_mostly_silent()

@@ -198,11 +198,24 @@ impl<'a> Review<'a> {
         let unexplained = match kind {
             CauseKind::Absent => None,
             CauseKind::ReaderOffline => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, if_several),
-            _ => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, |group| {
-                chance::beyond_chance(self.site, group)
-            }),
+            _ => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, |group| self.unexplained(group)),
         };
         unexplained.or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, if_several))
+    }
+
+    /// The printers of a cohort that neither chance nor their first night explains. A night is nearly as long as the silence
+    /// that opens a loss, so one printer that was switched off at noon must not take all others along.
+    fn unexplained(&self, group: Vec<&'a SilentPrinter>) -> Vec<&'a SilentPrinter> {
+        let beyond_chance = |min_days: f64| {
+            let counts =
+                |printer: &&SilentPrinter| printer.has_known_nights || printer.unexplained_days >= min_days;
+            chance::beyond_chance(self.site, group.iter().copied().filter(counts).collect())
+        };
+
+        if beyond_chance(UNEXPLAINED_DAYS).is_empty() {
+            return Vec::new();
+        }
+        beyond_chance(UNEXPLAINED_DAYS - self.site.onset_slack_ms() as f64 / DAY_MS as f64)
     }
 
     /// What `select` leaves of the first group of which it leaves anything. One printer of a group has missed `min_days`, and
@@ -264,6 +277,8 @@ impl<'a> Review<'a> {
             subject: if self.site.is_hidden(first) { HIDDEN_SUFFIX.to_owned() } else { String::new() },
             onset_from_ms: founders.iter().map(|printer| *printer.onset().start()).min().unwrap_or(0),
             onset_to_ms: proven_until_ms.unwrap_or(self.site.now.0),
+            extent: Some(LossExtent { printers: founders.len() as u32, ..LossExtent::default() }),
+            changed_at_ms: self.site.now.0,
             ..LossRow::default()
         });
         loss.take_cause_of(founders);

@@ -3,7 +3,7 @@
 //! The leader plans, and the node that reads a printer probes it.
 //!
 //! Invariant: a node runs one round at a time. No printer is probed more often than it misses a read. While nothing changes, a
-//! range gets one probe in each read interval.
+//! range gets one probe for each of its causes in each read interval.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -265,9 +265,14 @@ fn due_in<'s>(
 ) -> Vec<(ProbeReason, &'s SilentPrinter)> {
     let has_changed = |printer: &&SilentPrinter| {
         let current = printer.silence.probe.as_ref().map_or(Cause::Unexplained, SilenceProbe::cause);
-        let earlier = printer.silence.causes & !(cause::bit(current) | cause::bit(Cause::Unexplained));
+        let earlier = printer.silence.causes & !cause::bit(current);
+
         // A router that holds its report of an absent host back changes nothing.
-        earlier != 0 && (current != Cause::Unexplained || earlier & cause::bit(Cause::SwitchedOff) == 0)
+        match current {
+            Cause::Unexplained => earlier != 0 && earlier & cause::bit(Cause::SwitchedOff) == 0,
+            _ if cause::looks_like_fault(current) => earlier != 0,
+            _ => earlier & !cause::bit(Cause::Unexplained) != 0,
+        }
     };
     let changed_at_ms =
         printers.iter().filter(has_changed).map(|printer| printer.silence.cause_since_ms).max();
@@ -279,8 +284,10 @@ fn due_in<'s>(
     let mut due = Vec::from_iter(candidates.clone().filter_map(reason_of));
 
     if due.is_empty() && latest_probe.has_lasted(site.settings.metering.every_ms, site.now) {
-        let longest_waiting = candidates.min_by_key(|printer| probed_at_ms(printer));
-        due.extend(longest_waiting.map(|printer| (ProbeReason::Routine, printer)));
+        // One of each cause, or the few that are off would wait for days behind many that are lost.
+        due.extend(candidates.map(|printer| (ProbeReason::Routine, printer)));
+        due.sort_by_key(|(_, printer)| (printer.kind(), probed_at_ms(printer)));
+        due.dedup_by_key(|(_, printer)| printer.kind());
     }
     due
 }

@@ -41,6 +41,8 @@ pub struct SilentPrinter {
     pub overdue: Overdue,
     /// As in [`Habit::unexplained_days`].
     pub(super) unexplained_days: f64,
+    /// Its first night has passed, so being overdue is more than that.
+    pub(super) has_known_nights: bool,
     /// Its cause is a fault, which neither its habit nor its neighbours explain.
     pub(super) shows_fault: bool,
     /// Its own alert has told of it.
@@ -264,6 +266,7 @@ impl<'a> SiteSilence<'a> {
             misses: device.misses,
             rejection: rejection.map(|(_, reason)| reason.to_owned()),
             overdue: habit.overdue(counted_ms.clone()),
+            has_known_nights: habit.knows_nights(counted_ms.start, watched_from_ms),
             unexplained_days: habit.unexplained_days(counted_ms, watched_from_ms),
             silence,
             shows_fault: false,

@@ -63,6 +63,17 @@ fn printer_is_overdue_only_in_the_hours_in_which_it_used_to_answer() {
 }
 
 #[test]
+fn nights_are_known_after_the_first_one_or_after_a_week_without_any() {
+    let unread = WeekHours::outside(&Settings::default().metering.hours, Millis(at(8, 0)));
+    let knows = |device: &DeviceRow, day| {
+        Habit::of(device, at(day, 12), &unread).knows_nights(at(day, 12), device.first_seen_ms)
+    };
+
+    assert_eq!([6, 7].map(|day| knows(&printer([]), day)), [false, true]);
+    assert!(knows(&printer(office_absences(1).take(1)), 1));
+}
+
+#[test]
 fn holiday_and_a_single_outage_are_no_habit() {
     let others = [(at(15, 18), at(17, 8)), (at(17, 9), at(17, 16))];
     let office = printer(office_absences(2).chain(others));

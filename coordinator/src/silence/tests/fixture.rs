@@ -54,6 +54,7 @@ pub(super) fn showing(cause: Cause) -> SilentPrinter {
             is_expected: true,
         },
         unexplained_days: 0.125,
+        has_known_nights: false,
         shows_fault: cause::looks_like_fault(cause),
         is_old: false,
         likelier_cause: None,
@@ -76,6 +77,7 @@ pub(super) const NOT_EXPECTED: Edit = |printer| printer.overdue.is_expected = fa
 pub(super) const OFF_BY_HABIT: Edit =
     |printer| printer.overdue = Overdue { day_ms: DAY_MS, ..Overdue::default() };
 pub(super) const MISSED_A_DAY: Edit = |printer| printer.unexplained_days = 0.75;
+pub(super) const KNOWN_NIGHTS: Edit = |printer| printer.has_known_nights = true;
 pub(super) const MEMBER: Edit = |printer| printer.silence.loss = 1;
 /// It fell silent a day before the others.
 pub(super) const EARLIER: Edit = |printer| {

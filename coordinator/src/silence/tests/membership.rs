@@ -80,13 +80,17 @@ fn printer_with_the_cause_joins_by_its_time_and_its_range() {
 #[test]
 fn printer_from_which_nothing_comes_back_joins_only_if_it_is_unlikely_to_be_off() {
     // The silent printers of its range of ten, whether that has members, and the loss's size among 1,000.
-    let cases: [(Cause, &[Edit], usize, bool, u32, bool); 13] = [
+    let cases: [(Cause, &[Edit], usize, bool, u32, bool); 17] = [
         (Unexplained, &[], 10, true, 3, true),
         (Unprobed, &[], 10, true, 3, false),
         (Unexplained, &[OFF_BY_HABIT], 10, true, 3, false),
         (Unexplained, &[EARLIER], 10, true, 3, false),
         (Unexplained, &[], 9, true, 3, false),
         (Unexplained, &[], 10, false, 3, false),
+        (Unexplained, &[KNOWN_NIGHTS], 10, false, 3, true),
+        (Unexplained, &[KNOWN_NIGHTS, |it| it.overdue.expected_ms = 2 * HOUR_MS - 1], 10, false, 3, false),
+        (Unexplained, &[KNOWN_NIGHTS], 4, false, 49, false),
+        (Unexplained, &[KNOWN_NIGHTS], 4, false, 50, true),
         (Unexplained, &[MISSED_A_DAY], 5, false, 3, true),
         (Unexplained, &[MISSED_A_DAY, UNCONFIRMED], 5, false, 3, false),
         (Unexplained, &[MISSED_A_DAY, NOT_EXPECTED], 5, false, 3, false),

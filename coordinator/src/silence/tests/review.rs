@@ -82,10 +82,29 @@ fn printers_are_one_cohort_only_if_they_have_missed_about_as_much() {
         ([0.75, 0.75, 1.76], false),
         ([0.6, 0.9, 0.9], false),
     ] {
-        let printers =
-            days.map(|unexplained_days| SilentPrinter { unexplained_days, ..showing(Unexplained) });
+        let printers = days.map(|unexplained_days| SilentPrinter {
+            unexplained_days,
+            ..edited(Unexplained, &[KNOWN_NIGHTS])
+        });
         assert_eq!(!counts(&site_of([(6, printers.to_vec())])).is_empty(), opens, "{days:?}");
     }
+}
+
+#[test]
+fn first_night_is_no_part_of_a_loss_that_began_at_noon() {
+    let silent =
+        |count, unexplained_days| vec![SilentPrinter { unexplained_days, ..showing(Unexplained) }; count];
+    let after = |noon| counts(&site_of([(30, noon), (200, silent(200, 0.6)), (200, silent(2, 0.7))]));
+
+    assert_eq!(after([silent(1, 0.75), silent(25, 0.7)].concat()), []);
+    assert_eq!(after([silent(15, 0.75), silent(1, 0.7)].concat()), [(Unexplained, 16)]);
+}
+
+#[test]
+fn first_mail_about_a_dropping_firewall_counts_the_printers_that_are_always_on_too() {
+    let office = vec![edited(Unexplained, &[KNOWN_NIGHTS, MISSED_A_DAY]); 10];
+    let always_on = vec![edited(Unexplained, &[KNOWN_NIGHTS]); 10];
+    assert_eq!(counts(&site_of([(30, office), (30, always_on)])), [(Unexplained, 20)]);
 }
 
 /// Says that this many of 100 printers have stayed off on each of so many days.

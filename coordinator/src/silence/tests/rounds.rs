@@ -64,6 +64,8 @@ fn change_at_one_printer_has_the_others_of_its_range_probed() {
     for (earlier, current, expected) in [
         (SwitchedOff, IgnoresSnmp, 2),
         (IgnoresSnmp, Unexplained, 2),
+        (Unexplained, IgnoresSnmp, 2),
+        (Refused, SwitchedOff, 2),
         (SwitchedOff, Unexplained, 0),
         (Unexplained, SwitchedOff, 0),
         (Refused, Refused, 0),
@@ -77,6 +79,14 @@ fn change_at_one_printer_has_the_others_of_its_range_probed() {
             "{earlier:?} {current:?}"
         );
     }
+}
+
+#[test]
+fn quiet_range_gets_one_probe_for_each_cause() {
+    let quiet = |cause| vec![edited(cause, &[|it| probe_of(it).at_ms = NOW - HOUR_MS]); 5];
+    let site = site_of([(30, [quiet(IgnoresSnmp), quiet(SwitchedOff)].concat())]);
+    let probed = rounds(&site, &[]).remove(0).targets.into_iter().map(|target| target.ip.to_string());
+    assert_eq!(Vec::from_iter(probed), ["10.0.0.10", "10.0.0.15"]);
 }
 
 #[test]

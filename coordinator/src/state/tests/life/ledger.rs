@@ -206,7 +206,13 @@ impl<'w> Ledger<'w> {
             let fault = self.world.incidents[incident].fault;
             self.count(format!("due {why}"));
             let has_expired = now > self.reads[printer].last_answer + EXPIRY;
-            if !all_counted.contains(&printer) && !has_expired && missed.insert((incident, why)) {
+            let is_told_and_off = !self.world.printers[printer].is_awake(now)
+                && self.mailed.values().any(|alert| alert.printers.contains(&printer));
+            if !all_counted.contains(&printer)
+                && !has_expired
+                && !is_told_and_off
+                && missed.insert((incident, why))
+            {
                 let is_told = self.mailed.values().any(|alert| alert.incident == Some(incident));
                 let check = if is_told { "true count" } else { "told in time" };
                 self.fail(check, now, &format!("{fault:?}: no alert counts printer {printer} {why}"));
@@ -545,6 +551,7 @@ impl<'w> Ledger<'w> {
             incident.is_some_and(|incident| {
                 let awake = self.world.printers[**printer].next_awake(incident.time.start);
                 incident.victims.contains(*printer)
+                    && mailed_at >= self.countable_at(incident, **printer)
                     && awake.is_some_and(|awake| awake.start <= incident.time.start && mailed_at < awake.end)
             })
         };
@@ -560,6 +567,18 @@ impl<'w> Ledger<'w> {
             let zones = BTreeSet::from_iter(mail.printers.iter().map(|printer| self.zone_of(*printer)));
             self.excuse("growth", mail.alert.id.clone(), zones.len(), mail);
         }
+    }
+
+    /// The earliest time at which a mail can count a printer that was on when an incident began.
+    fn countable_at(&self, incident: &Incident, printer: usize) -> u64 {
+        let start = incident.time.start;
+        if self.look_of(incident.fault, printer) != Look::Nothing && !self.world.is_paused(start) {
+            return start + self.world.shape.every.min(HOUR);
+        }
+
+        // Without a cause, a printer in its first week may be off for the night.
+        let is_watched = self.reads[printer].first_answer.is_some_and(|first| first + 7 * DAY < start);
+        start + if is_watched { self.world.shape.read_slack() + self.world.shape.reaction() } else { DAY }
     }
 
     fn fail_needless(&mut self, mail: &SentMail) -> Option<usize> {

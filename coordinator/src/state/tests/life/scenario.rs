@@ -216,7 +216,8 @@ impl Scenario {
         let most = self.world.printers.len() / 30;
         let weeks = self.days() / 7;
         for week in (1..weeks).filter(|_| most >= 3) {
-            let day = 7 * week + self.random.within(0..3);
+            // Rare reads may miss a Monday morning, and the printer then seems to be off since Friday.
+            let day = 7 * week + self.random.within(0..3).max((self.world.shape.every > HOUR).into());
             if self.random.chance(50) || self.world.holidays.iter().any(|holiday| holiday.abs_diff(day) < 5) {
                 continue;
             }
