@@ -40,6 +40,8 @@ use crate::{ReadInterruption, ReadOutcome, RequestMiss};
 /// Page size limit for a script that runs without SNMP, and may therefore hit any kind of web server. A longer page
 /// would not fit into a script's string.
 const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
+/// A profile that logs in loads several pages, each with its scripts, so it gets more time.
+const SESSION_TIME_FACTOR: u32 = 2;
 
 /// Runs the matching profiles over a complete reading, each on the result of the one before.
 ///
@@ -261,7 +263,10 @@ pub(super) async fn run_live(
         trace: trace.clone(),
     };
 
-    let limits = registry.limits();
+    let mut limits = registry.limits();
+    if profile.requests.is_some() {
+        limits.seconds = limits.seconds.saturating_mul(SESSION_TIME_FACTOR);
+    }
     let task = {
         let profile = Arc::clone(profile);
         let reading = reading.clone();

@@ -32,7 +32,7 @@ use tab::{MAX_PAGE_CHARS, PageState, Tab};
 use verdict::Verdict;
 
 /// Time limit of one step. It exceeds the profile's own, so that a login's result is known even if the profile is stopped.
-const STEP_TIMEOUT: Duration = Duration::from_secs(40);
+const STEP_TIMEOUT: Duration = Duration::from_secs(50);
 const LOGOUT_CLICK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The arguments of `login()`. The texts are a path and CSS selectors.
