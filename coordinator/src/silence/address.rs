@@ -253,6 +253,26 @@ mod tests {
     }
 
     #[test]
+    fn host_that_ignores_snmp_is_live_and_is_judged_by_its_signs_of_life_and_its_range() {
+        for (answers_other_port, has_agents, expected) in [
+            (true, true, SilenceCause::IgnoresSnmp),
+            (true, false, SilenceCause::RangeIgnoresSnmp),
+            (false, true, SilenceCause::OnlyPing),
+        ] {
+            let answers_ping = !answers_other_port;
+            let evidence =
+                Ok(AddressEvidence { answers_other_port, answers_ping, ..AddressEvidence::default() });
+            let node = NodeEvidence { evidence, ..got(Reply::Nothing) };
+
+            assert!(node.is_live());
+            assert_eq!(
+                node.cause(NeighbourEvidence { has_agents, ..NeighbourEvidence::default() }),
+                Some(expected)
+            );
+        }
+    }
+
+    #[test]
     fn host_unreachable_in_a_range_without_life_may_be_a_router_that_is_off() {
         let cause = SilenceCause::of(&[got(Reply::NoHost)], NeighbourEvidence::default());
         assert_eq!(cause.map(SilenceCause::word), Some(WhyCause::OffOrNoRoute));

@@ -74,6 +74,20 @@ fn nights_are_known_after_the_first_one_or_after_a_week_without_any() {
 }
 
 #[test]
+fn first_weekend_is_not_suspect_and_one_old_night_is_no_habit() {
+    let unread = WeekHours::outside(&Settings::default().metering.hours, Millis(at(14, 0)));
+    let suspect_days = |saturday| {
+        let habit = Habit::of(&printer([]), at(saturday, 0), &unread);
+        habit.unexplained_days(at(saturday, 0)..at(saturday + 1, 0), at(0, 9))
+    };
+    assert_eq!([5, 12].map(suspect_days), [0.0, 1.0]);
+
+    let once = printer([(at(0, 18), at(1, 8)), (at(1, 12), at(1, 13))]);
+    assert_eq!(once.absences.len(), 1);
+    assert_eq!([2, 9].map(|day| missed_days(&once, "always", at(day, 18), at(day + 1, 6))), [0.0, 0.5]);
+}
+
+#[test]
 fn holiday_and_a_single_outage_are_no_habit() {
     let others = [(at(15, 18), at(17, 8)), (at(17, 9), at(17, 16))];
     let office = printer(office_absences(2).chain(others));

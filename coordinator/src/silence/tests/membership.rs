@@ -169,6 +169,16 @@ fn member_with_another_look_leaves_once_others_have_come_back_or_after_three_day
 }
 
 #[test]
+fn member_that_is_off_stays_with_a_rejected_login_and_leaves_a_firewall_that_is_mended() {
+    assert!(!loss(LoginRejected).is_ruled_out(&site(), &showing(SwitchedOff)));
+
+    let mut mended = loss(Refused);
+    mended.recovered = 1;
+    mended.changed_at_ms = NOW;
+    assert!(mended.is_ruled_out(&site(), &edited(Unexplained, &[|it| it.silence.causes |= bit(Refused)])));
+}
+
+#[test]
 fn loss_takes_the_cause_of_its_members_if_it_is_the_same_incident() {
     let rows = [
         (LoginRejected, "x..........."),

@@ -1,11 +1,12 @@
 //! Which losses a review opens, notifies again and ends, and what it says about each range.
 
 use quire_proto::id::Millis;
-use quire_proto::store::{Absence, LossExtent, LossRow};
+use quire_proto::store::{Absence, LossExtent, LossRow, UnitRow};
 
 use super::super::cause::Cause::{self, *};
 use super::super::habit::HOUR_MS;
 use super::super::losses::review;
+use super::super::range::RangeSilence;
 use super::super::site::{SilentPrinter, SiteSilence};
 use super::super::wording::{LossText, ending};
 use super::fixture::*;
@@ -56,6 +57,12 @@ fn loss_opens_for_several_printers_with_a_proven_fault_or_enough_missed_days() {
         let site = site_of([(all, vec![edited(cause, edits); silent]), (200, Vec::new())]);
         assert_eq!(counts(&site), Vec::from_iter(opens.then_some((cause, silent as u32))), "{case}");
     }
+}
+
+#[test]
+fn two_printers_are_several_if_the_site_has_no_others() {
+    let branch = (1, vec![showing(Refused)]);
+    assert_eq!(counts(&site_of([branch.clone(), branch])), [(Refused, 2)]);
 }
 
 #[test]
@@ -210,6 +217,31 @@ fn range_without_a_loss_counts_only_the_printers_with_its_cause() {
         assert!(found.as_ref().is_none_or(|found| found.is_usual && !found.answers_ping));
         assert_eq!(found.map(|found| (found.cause(), found.missed, found.unexamined)), expected);
     }
+}
+
+/// The doubt about the first range after a review.
+fn doubt(site: &SiteSilence<'_>) -> RangeSilence {
+    let diagnosis = review(site).unwrap().ranges.remove(0).diagnosis;
+    RangeSilence::of(&UnitRow { diagnosis, ..site.ranges[0].row.clone() }).unwrap()
+}
+
+#[test]
+fn silent_range_is_no_problem_in_its_usual_hours_unless_it_shows_a_fault() {
+    let cases: [(&[Edit], bool); 2] =
+        [(&[OFF_BY_HABIT, NO_FAULT], true), (&[OFF_BY_HABIT, UNCONFIRMED], false)];
+    for (edits, is_usual) in cases {
+        let doubt = doubt(&site_of([(3, vec![edited(IgnoresSnmp, edits); 3])]));
+        assert_eq!(doubt.is_problem(), !is_usual);
+        assert_eq!(doubt.evidence("Office").ends_with("usual at this time."), is_usual);
+        assert_eq!(doubt.remedy().starts_with("Nothing"), is_usual);
+    }
+}
+
+#[test]
+fn one_printer_of_a_loss_is_a_problem_in_its_range() {
+    let doubt = doubt(&site_of(vec![(30, vec![showing(NoRoute)]); 3]));
+    let text = "1 printer in Office no longer answers, because a node's own machine has no route there.";
+    assert!(doubt.is_problem() && doubt.evidence("Office").starts_with(text), "{doubt:?}");
 }
 
 /// A site with a loss that has had `peak` printers, and whose count last changed so long ago.

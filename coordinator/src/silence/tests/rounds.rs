@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 
 use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::cluster::{AddressEvidence, EarlierRefusal};
-use quire_proto::store::SilenceProbe;
+use quire_proto::store::{NodeReach, PrinterGroup, SilenceProbe};
 
 use super::super::address::{NeighbourEvidence, NodeEvidence};
-use super::super::batch::TargetEvidence;
+use super::super::batch::{ProbeBatch, TargetEvidence};
 use super::super::cause::Cause::{self, *};
 use super::super::cause::bit;
 use super::super::habit::HOUR_MS;
 use super::super::probes::DiagnosisRound;
 use super::super::site::SiteSilence;
 use super::fixture::*;
+use crate::settings::Settings;
 use crate::store::rows::DAY_MS;
 use crate::store::tables::MemoryTables;
 use crate::version::VERSION_17;
@@ -218,4 +219,39 @@ fn probe_confirms_only_the_same_cause_a_read_later() {
         let probe = judged(&site_of([(30, vec![printer])]), &got, NeighbourEvidence::default());
         assert_eq!(probe.unwrap().is_confirmed, expected);
     }
+}
+
+#[test]
+fn silence_at_another_node_is_put_down_to_the_reader_only_if_no_other_got_answers_there() {
+    // The last reader, the nodes that got answers, and what node 1 gets.
+    let cases: [(u64, &[u64], Reply, Cause); 4] = [
+        (2, &[2], Reply::Nothing, ReaderOffline),
+        (2, &[2], Reply::ClosedPort, SnmpOff),
+        (2, &[1, 2], Reply::Nothing, Unexplained),
+        (1, &[1], Reply::Nothing, Unexplained),
+    ];
+    for (reader, hearing, reply, expected) in cases {
+        let mut site = site_of([(30, vec![showing(Unprobed)])]);
+        site.printers[0].node = reader;
+        let nodes =
+            hearing.iter().map(|node| NodeReach { node: *node, answers: true, ..NodeReach::default() });
+        site.ranges[0].row.printers =
+            vec![PrinterGroup { nodes: nodes.collect(), ..PrinterGroup::default() }];
+
+        let got = AddressEvidence { reply: reply.into(), ..AddressEvidence::default() };
+        assert_eq!(judged(&site, &got, NeighbourEvidence::default()).unwrap().cause(), expected);
+    }
+}
+
+#[test]
+fn excluded_address_is_neither_probed_nor_a_control() {
+    let settings = Settings::parse("[discovery]\nexclude = ['10.0.0.1', '10.0.0.11']").unwrap();
+    let site = SiteSilence { settings: &settings, ..site_of([(30, vec![showing(Unprobed); 2])]) };
+    let targets = rounds(&site, &[]).remove(0).targets;
+
+    let nothing =
+        NodeEvidence { node: "n1".into(), evidence: Ok(AddressEvidence::default()), hears_icmp: true };
+    let batch = ProbeBatch::new(&targets, vec![vec![nothing]]);
+    let probed = targets.iter().chain(batch.controls()).map(|target| target.ip.to_string());
+    assert_eq!(Vec::from_iter(probed), ["10.0.0.10", "10.0.0.254"]);
 }

@@ -67,8 +67,31 @@ fn assert_mails_agree_with_the_ledger(seeds: impl Iterator<Item = u64>, required
 #[test]
 fn mails_of_a_few_small_sites_agree_with_the_ledger() {
     assert_mails_agree_with_the_ledger(
-        [5, 11].into_iter(),
-        &["told: Community", "told: Drop", "told: NetworkLeft", "told: Unplugged", "told: NodeDead"],
+        [11, 32].into_iter(),
+        &[
+            "told: Community",
+            "told: Drop",
+            "told: Reject",
+            "told: Unplugged",
+            "told: meters lost",
+            "faults in one minute",
+        ],
+    );
+}
+
+/// With the previous test, every kind of fault has a seed.
+#[test]
+#[ignore = "full tier"]
+fn mails_about_the_other_kinds_of_faults_agree_with_the_ledger() {
+    assert_mails_agree_with_the_ledger(
+        [29, 38, 41].into_iter(),
+        &[
+            "told: Password",
+            "told: NetworkLeft",
+            "told: NodeDead",
+            "faults on the first day",
+            "faults after a closure",
+        ],
     );
 }
 

@@ -19,6 +19,11 @@ impl Site {
         lost.map(|alert| alert.what).collect()
     }
 
+    /// The cause that a review takes for the first silent printer.
+    fn first_cause(&self) -> Cause {
+        SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap().printers[0].cause()
+    }
+
     /// The last octets of the printers whose reads the scheduler has been asked for.
     fn due_hosts(&self) -> Vec<u8> {
         let is_due = |host: &u8| {
@@ -53,6 +58,102 @@ fn printers_that_a_firewall_has_dropped_since_leave_when_the_community_is_mended
     site.read(13..16);
     site.review();
     assert_eq!(site.texts_after_read(10..13, got), [""; 0]);
+
+    let silence = site.device(10).silence.unwrap();
+    assert_eq!(silence.path_open_since_ms, silence.cause_since_ms);
+}
+
+#[test]
+fn host_at_a_printers_address_is_taken_for_a_phone_only_if_its_neighbours_went_off_with_it() {
+    let ping = AddressEvidence { answers_ping: true, ..AddressEvidence::default() };
+    let closed = reply(Reply::ClosedPort);
+
+    // What the first three get and what their neighbours get, and the printers that are silent for some reads before.
+    let cases = [
+        (closed.clone(), Reply::NoHost, ALL, 0, Cause::SwitchedOff),
+        (ping, Reply::NoHost, ALL, 0, Cause::SwitchedOff),
+        (ignores_snmp(), Reply::NoHost, ALL, 0, Cause::IgnoresSnmp),
+        (closed.clone(), Reply::Nothing, ALL, 0, Cause::SnmpOff),
+        (closed.clone(), Reply::NoHost, 13..16, 3, Cause::SnmpOff),
+        (closed, Reply::NoHost, 10..13, 2, Cause::SnmpOff),
+    ];
+    for (case, (own, neighbours, earlier, reads, expected)) in cases.into_iter().enumerate() {
+        let mut site = Site::new();
+        let got = |host: u8| if host < 13 { own.clone() } else { reply(neighbours) };
+        (0..reads).for_each(|_| drop(site.texts_after_read(earlier.clone(), got)));
+
+        site.texts_after_read(ALL, got);
+        assert_eq!(site.first_cause(), expected, "{case}");
+    }
+}
+
+#[test]
+fn printers_that_were_off_are_lost_only_by_a_cause_that_being_off_does_not_explain() {
+    for (earlier, later, alerts) in [
+        (Reply::NoHost, reply(Reply::Prohibited), 1),
+        (Reply::NoHost, ignores_snmp(), 1),
+        (Reply::Nothing, reply(Reply::NoRoute), 1),
+        (Reply::Nothing, reply(Reply::ClosedPort), 0),
+    ] {
+        let mut site = Site::new();
+        site.texts_after_read(ALL, |_| reply(earlier));
+        (0..3).for_each(|_| drop(site.texts_after_read(ALL, |_| later.clone())));
+        assert_eq!(site.texts_after_read(ALL, |_| later.clone()).len(), alerts, "{earlier:?} {later:?}");
+    }
+}
+
+#[test]
+fn probe_from_before_a_pause_is_outdated_after_two_reads_and_until_the_next_probe() {
+    let mut site = Site::new();
+    let absent = |_| reply(Reply::NoHost);
+    site.texts_after_read(ALL, absent);
+
+    site.settings.discovery.paused = true;
+    for expected in [Cause::SwitchedOff, Cause::Unprobed] {
+        site.texts_after_read(ALL, absent);
+        assert_eq!(site.first_cause(), expected);
+    }
+    (0..17).for_each(|_| drop(site.texts_after_read(ALL, absent)));
+    assert!(site.only_alert().what.contains("No probe has found"));
+
+    site.settings.discovery.paused = false;
+    assert_eq!(site.first_cause(), Cause::Unprobed);
+}
+
+#[test]
+fn printers_whose_router_refuses_at_once_are_no_lost_route_while_others_are_read() {
+    let prompt = AddressEvidence { is_host_unreachable: true, ..reply(Reply::NoRoute) };
+    let mut site = Site::new();
+    for _ in 0..4 {
+        assert_eq!(site.texts_after_read(10..14, |_| prompt.clone()), [""; 0]);
+        site.read(14..16);
+    }
+    assert_eq!(site.first_cause(), Cause::SwitchedOff);
+}
+
+#[test]
+fn findings_of_a_former_leader_or_before_version_16_are_refused() {
+    for (version, other_claim) in [(VERSION_15, 0), (VERSION_18, 1)] {
+        let mut site = Site::new();
+        site.state.edit_meta(|meta| meta.cluster_version = version);
+
+        let findings =
+            RecordDiagnoses { claim: site.state.claim + other_claim, ..RecordDiagnoses::default() };
+        assert!(matches!(
+            site.state.apply_at(site.now, Kind::RecordDiagnoses(findings)),
+            Answer::Rejected(_)
+        ));
+    }
+}
+
+#[test]
+fn silence_is_stored_from_version_17_on() {
+    for (version, is_stored) in [(VERSION_16, false), (VERSION_17, true)] {
+        let mut site = Site::new();
+        site.state.edit_meta(|meta| meta.cluster_version = version);
+        site.miss(10..11);
+        assert_eq!(site.device(10).silence.is_some(), is_stored);
+    }
 }
 
 #[test]

@@ -633,8 +633,14 @@ impl<'w> Ledger<'w> {
             let occasion = format!("printer {printer} after {}", self.fresh_starts(printer, mail.at));
             self.excuse("a rarely used printer", occasion, 1, mail);
         } else if let Some(holiday) = self.holiday_of(printer, mail.at) {
-            // More would be several, which share an alert.
-            self.excuse("a printer on holiday", format!("{holiday:?} {:?}", reads.latest_look), 2, mail);
+            // More that went off on one day would be several, which share an alert.
+            let day = self.world.subnets[self.world.printers[printer].subnet].day_at(reads.last_answer);
+            self.excuse(
+                "a printer on holiday",
+                format!("{holiday:?} {:?} {day}", reads.latest_look),
+                2,
+                mail,
+            );
         } else {
             self.fail_needless(mail);
         }
