@@ -122,9 +122,33 @@ fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_cl
     browser.wait_for_text("December 2023 is done");
     browser.inspect("month-end-done");
 
+    explain_bill(&browser, &console);
+
     drop(browser);
     stop.cancel();
     runtime.block_on(serving)?
+}
+
+/// Three clicks lead from Home to the explanation of the last bill. Any other days are a form away.
+fn explain_bill(browser: &TestBrowser, console: &str) {
+    browser.goto(console);
+    for step in ["Customers", "Acme", "Why did the bill change?"] {
+        browser.click(step);
+    }
+    browser.wait_for_text("in the period before");
+
+    browser.goto(&format!("{console}/customers/Acme/changes?month=2024-01"));
+    browser.wait_for_text("lower than in the period before");
+    browser.within("PR1000111").wait_for_text("fewer monochrome pages");
+    browser.inspect("bill-changes");
+
+    browser.fill("From", "2023-12-01");
+    browser.fill("To", "2023-12-31");
+    browser.click("Show these days");
+    browser.wait_for_text("Back to the last bill");
+    browser.click("Overview");
+    browser.wait_for_text("Pages and amounts");
+    browser.inspect("customer-months");
 }
 
 fn enter_price_plan(browser: &TestBrowser) {
