@@ -32,10 +32,10 @@ async fn two_months() -> (BillingFixture, AdminFixture, ConsoleClient) {
         ("2023-12-06", "e", 500, 0),
         ("2023-12-31", "d", 1_100, 110),
         ("2023-12-31", "e", 900, 0),
-        ("2024-01-22", "n", 0, 0),
+        ("2024-01-22", "n", 200, 0),
         ("2024-01-30", "d", 1_200, 410),
         ("2024-01-30", "e", 1_000, 0),
-        ("2024-01-30", "n", 50, 0),
+        ("2024-01-30", "n", 250, 0),
     ] {
         world
             .read_counters(&format!("{day}T09:00"), device, Some(mono + color), Some(mono), Some(color))
