@@ -13,7 +13,7 @@ use crate::site::{database, now, received};
 async fn raise_many(world: &mut DeliveryWorld, rule: &str, count: u64, severity: u32) {
     let entry = |n: u64| {
         let alert = AlertNews {
-            id: format!("{rule} {n}"),
+            id: format!("a{}", world.seq + n),
             rule: rule.to_owned(),
             device: "d1".to_owned(),
             what: format!("{rule} number {n}"),
@@ -107,14 +107,15 @@ async fn critical_alert_is_in_the_first_mail_behind_more_low_cartridges_than_one
     world.add(r#"{"name": "Desk", "mail": ["a@example.com"], "all_customers": true}"#).await;
     database::execute(world.dir.path(), "UPDATE destinations SET not_before_ms = 99999999999999").await;
 
-    raise_many(&mut world, "low toner", 250, 0).await;
-    raise_many(&mut world, "toner empty", 250, 0).await;
+    for _ in 0..10 {
+        raise_many(&mut world, "low toner", 50, 0).await;
+    }
     raise_many(&mut world, "meters lost", 1, 0).await;
     world.skip_waiting().await;
 
     let mail = world.relay.wait_for_mails(1).await[0].text();
     assert!(
-        mail.contains("meters lost number 1") && mail.contains("249 opened, 0 cleared: low toner"),
+        mail.contains("meters lost number 1") && mail.contains("499 opened, 0 cleared: low toner"),
         "{mail}"
     );
     world.admin.stop().await;
