@@ -80,7 +80,8 @@ fn printer_with_the_cause_joins_by_its_time_and_its_range() {
 #[test]
 fn printer_from_which_nothing_comes_back_joins_only_if_it_is_unlikely_to_be_off() {
     // The silent printers of its range of ten, whether that has members, and the loss's size among 1,000.
-    let cases: [(Cause, &[Edit], usize, bool, u32, bool); 17] = [
+    type Case<'a> = (Cause, &'a [Edit], usize, bool, u32, bool);
+    let cases: [Case<'_>; 17] = [
         (Unexplained, &[], 10, true, 3, true),
         (Unprobed, &[], 10, true, 3, false),
         (Unexplained, &[OFF_BY_HABIT], 10, true, 3, false),

@@ -132,7 +132,8 @@ fn record_days_off(site: &mut SiteSilence<'_>, printers: usize, days: u64) {
 fn printers_without_a_cause_are_told_within_a_day_only_beyond_chance() {
     const STAYED_OFF: Edit = |it| it.silence.since_ms -= HOUR_MS;
     // The offices with silent printers, their size and those in each, the size of the site, and its days with 5 % off.
-    let cases: [(&[Edit], usize, u32, usize, u32, u64, u32); 14] = [
+    type Case<'a> = (&'a [Edit], usize, u32, usize, u32, u64, u32);
+    let cases: [Case<'_>; 14] = [
         (&[], 3, 25, 1, 100, 0, 0),
         (&[], 3, 1, 1, 100, 0, 0),
         (&[], 5, 20, 1, 100, 0, 5),
@@ -285,7 +286,8 @@ fn loss_is_notified_again_once_it_has_doubled_and_stopped_growing() {
 #[test]
 fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
     // The members, the peak, those that have come back, and the hours since the last change.
-    let cases: [(Cause, &[Edit], usize, u32, u32, u64, bool); 10] = [
+    type Case<'a> = (Cause, &'a [Edit], usize, u32, u32, u64, bool);
+    let cases: [Case<'_>; 10] = [
         (Refused, &[], 0, 5, 5, 0, true),
         (Refused, &[], 2, 5, 3, 2, true),
         (Refused, &[], 2, 5, 3, 1, false),
@@ -329,7 +331,8 @@ fn ended_loss_is_kept_for_an_hour_and_a_new_one_gets_another_subject() {
 
 #[test]
 fn cohort_joins_the_loss_since_whose_beginning_it_is_silent() {
-    let cases: [(&[Edit], &[(Cause, u32)]); 3] = [
+    type Case<'a> = (&'a [Edit], &'a [(Cause, u32)]);
+    let cases: [Case<'_>; 3] = [
         (&[MISSED_A_DAY], &[(Dropped, 9)]),
         (&[MISSED_A_DAY, EARLIER], &[(Dropped, 9)]),
         (&[MISSED_A_DAY, |it| it.last_seen_ms = NOW], &[(Dropped, 3), (Unexplained, 6)]),

@@ -252,6 +252,7 @@ fn silent_site(printers: u32) -> Site {
 /// Prints the times with `--nocapture`.
 #[test]
 #[ignore = "full tier"]
+#[allow(clippy::disallowed_methods)]
 fn review_of_30_000_silent_printers_counts_each_cause() {
     for printers in [7_500, 15_000, 30_000] {
         let site = silent_site(printers);
