@@ -206,6 +206,10 @@ impl Site {
                 coverage.replace('\u{202f}', "").starts_with(&format!("{printers} printers in")),
                 "{coverage}"
             );
+
+            // A fault that stops a running sweep rightly opens `search slowed` too.
+            let status = cluster.quire("n1", &["status"])?.ok()?;
+            ensure!(status.contains("none due"), "{status}");
             Ok(())
         })?;
         Ok(cluster)

@@ -24,7 +24,6 @@ fn new_community_and_dropping_firewall_in_one_minute_each_count_their_own_printe
     };
     site.read_minutes = 1;
     let cluster = site.start_cluster()?;
-    await_end_of_sweep(&site, &cluster)?;
     let community = ["30 printers in 10.61.4.0/26", "community"];
     let firewall = ["30 printers in 10.61.5.0/26", "firewall"];
 
@@ -48,7 +47,6 @@ fn faults_on_the_first_evening_of_8000_printers_are_mailed_by_the_second_missed_
     let Some(mut site) = Site::start("evening", &[office.clone(), branch.clone()])? else { return Ok(()) };
     let _campus = add_campus(&mut site)?;
     let cluster = site.start_cluster()?;
-    await_end_of_sweep(&site, &cluster)?;
     let route = ["32 printers in 10.61.5.0/26", "no route"];
     let community = ["26 printers in 10.61.4.0/26", "community"];
 
@@ -83,15 +81,6 @@ fn faults_on_the_first_evening_of_8000_printers_are_mailed_by_the_second_missed_
     site.skip_mails();
     ensure_losses(&cluster, &[route, community])?;
     site.finish(cluster)
-}
-
-/// A fault that stops a running sweep rightly opens `search slowed` too.
-fn await_end_of_sweep(site: &Site, cluster: &TestCluster) -> Result<()> {
-    site.wait_until("the end of the first sweep", || {
-        let status = cluster.quire("n2", &["status"])?.ok()?;
-        ensure!(status.contains("none due"), "{status}");
-        Ok(())
-    })
 }
 
 /// Starts 8,000 printers behind a second router, which reports no absent hosts. A local route stands for the printers of a range,
