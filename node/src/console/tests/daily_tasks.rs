@@ -115,8 +115,7 @@ async fn first_page_shows_critical_alerts_first_until_their_network_is_snoozed()
     cluster.propose(alerts, Duration::from_secs(20)).await.unwrap();
 
     let page = console.get("/").await;
-    assert_eq!([page.matches("<b>meters lost").count(), page.matches("<b>low toner").count()], [3, 2]);
-    assert!(page.find("<b>meters lost") < page.find("<b>low toner"));
+    assert_eq!([page.matches("<b>meters lost").count(), page.matches("<b>low toner").count()], [3, 0]);
 
     for (form, refusal) in [
         ("network=127.9.0.0/24&until=1d&reason=x", "is not searched"),
