@@ -35,6 +35,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_MS: i64 = 600_000;
 /// A mail is given up after failing for this long, which outlasts a weekend.
 const GIVE_UP_MS: i64 = 72 * 3_600_000;
+/// Attempts to record a result. A mail whose success is not recorded is sent again.
+const RECORD_ATTEMPTS: u32 = 5;
 const MAX_ERROR_BYTES: usize = 500;
 const TOO_LARGE: &str =
     "the statement is too large for a mail: send its CSV file, or give the customer a login";
@@ -119,7 +121,25 @@ impl StatementSender {
 
         let sent = tokio::time::timeout(ATTEMPT_TIMEOUT, catch_panic(self.send(&due))).await;
         let result = sent.unwrap_or_else(|_| Err(SendFailure::Refused("sending took too long".to_owned())));
-        self.record(&due, result).await
+
+        let outcome = if result.is_ok() { "sent" } else { "failed" };
+        metrics::counter!("quire_admin_delivery_attempts_total", "result" => outcome).increment(1);
+        if let Err(failure) = &result {
+            let why = failure.reason();
+            tracing::warn!(
+                customer = due.customer,
+                why,
+                "a statement was not delivered: see Billing > Month end"
+            );
+        }
+
+        for _ in 1..RECORD_ATTEMPTS {
+            if self.record(&due, &result).await.is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.record(&due, &result).await
     }
 
     async fn send(&self, due: &DueMail) -> Result<(), SendFailure> {
@@ -182,9 +202,9 @@ impl StatementSender {
     }
 
     /// Stores the result of an attempt. A mail that the relay has refused for good is not tried again.
-    async fn record(&self, due: &DueMail, result: Result<(), SendFailure>) -> Result<(), AdminStoreError> {
+    async fn record(&self, due: &DueMail, result: &Result<(), SendFailure>) -> Result<(), AdminStoreError> {
         let now_ms = now_ms();
-        let state = match &result {
+        let state = match result {
             Ok(()) => "sent",
             Err(SendFailure::Refused(_)) => "failed",
             Err(_) if due.queued_at_ms < now_ms - GIVE_UP_MS => "failed",
@@ -192,16 +212,6 @@ impl StatementSender {
         };
         let reason = result.as_ref().err().map(SendFailure::reason);
         let error = reason.map(|reason| strip_nul(&reason[..reason.floor_char_boundary(MAX_ERROR_BYTES)]));
-
-        let outcome = if result.is_ok() { "sent" } else { "failed" };
-        metrics::counter!("quire_admin_delivery_attempts_total", "result" => outcome).increment(1);
-        if let Some(why) = reason {
-            tracing::warn!(
-                customer = due.customer,
-                why,
-                "a statement was not delivered: see Billing > Month end"
-            );
-        }
 
         let update = sqlx::query(
             "UPDATE statement_mails SET state = $1, last_error = $2, sent_at_ms = $3 WHERE state = 'pending' AND message_id = $4",
