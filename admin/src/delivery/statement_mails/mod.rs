@@ -11,9 +11,8 @@ use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::billing::prices::book::{AmountGroup, PriceBook};
+use crate::billing::overview::months::totals_by_customer;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
-use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, fold_case};
 use crate::delivery::has_relay;
 use crate::delivery::quota::take_manual;
@@ -147,9 +146,12 @@ async fn month_report(
     usage_report(store, &query, now).await
 }
 
-/// A line for each customer that has something on a report, without its contact and its mail.
+/// A line for each customer that has something on a report, without its contact and its mail. The figures are the stored
+/// totals, so those of a large fleet's open bills may lack the latest readings.
 async fn billed_customers(
     report: &UsageReport,
+    month: Month,
+    now: Millis,
 ) -> Result<BTreeMap<String, StatementMailLine>, AdminStoreError> {
     let mut lines = BTreeMap::<String, StatementMailLine>::new();
     for site_period in report.billed_sites() {
@@ -163,19 +165,18 @@ async fn billed_customers(
         }
     }
 
-    let count = |usage: UsageLine| {
-        lines.entry(usage.customer.unwrap_or_default()).and_modify(|line| line.machines += 1);
-        Ok::<(), AdminStoreError>(())
-    };
-    report.each(count).await?;
-    lines.retain(|_, line| line.machines > 0);
+    for (customer, stored) in Box::pin(totals_by_customer(report, month, now)).await? {
+        let Some(line) = lines.get_mut(&customer) else { continue };
+        for total in stored.totals {
+            line.machines += total.lines;
 
-    let amounts = PriceBook::load(report).await?.sums(report, AmountGroup::Customer).await?;
-    for sum in amounts {
-        let Some(line) = lines.get_mut(&sum.customer) else { continue };
-        let before = line.amount.take().map(|before| format!("{before} and ")).unwrap_or_default();
-        line.amount = Some(format!("{before}{} {}", sum.amount.shown(&sum.currency), sum.currency));
+            let Some((currency, amount)) = total.currency.zip(total.amount) else { continue };
+            let before = line.amount.take().map(|before| format!("{before} and ")).unwrap_or_default();
+            line.amount = Some(format!("{before}{} {currency}", amount.shown(&currency)));
+        }
     }
+
+    lines.retain(|_, line| line.machines > 0);
     Ok(lines)
 }
 
@@ -190,7 +191,7 @@ pub async fn statement_mails(
     now: Millis,
 ) -> Result<Vec<StatementMailLine>, ActionError> {
     let report = month_report(store, month, customer, now).await?;
-    let mut lines = billed_customers(&report).await?;
+    let mut lines = billed_customers(&report, month, now).await?;
     drop(report);
 
     let mut details = store.details::<CustomerKey>(None).await?;

@@ -3,6 +3,7 @@
 use quire_admin::billing::month_end::{FindingsByBill, MonthEndLine, month_end, stored_month_end};
 use quire_admin::billing::overview::months::{MonthTotal, month_totals, stored_month_totals};
 use quire_admin::billing::prices::plans::{price_plans, remove_plan};
+use quire_admin::delivery::statement_mails::statement_mails;
 use quire_admin::list::ListFilter;
 use quire_admin::sim::store_sums;
 use quire_admin::store::{AdminStore, ListScope};
@@ -169,6 +170,9 @@ async fn stored_month_totals_equal_the_bills_and_follow_readings_and_plans() {
         assert_eq!(computed.len(), 1);
         assert_eq!(figures(stored), figures(computed));
     }
+
+    let to_send = statement_mails(&store, "2023-12".parse().unwrap(), None, now).await.unwrap();
+    assert_eq!(columns(&json!(to_send), &["machines", "amount"]), json!([[2, "58.00 EUR"]]));
 
     for (customer, count) in [("Default", 2), ("Bolt", 0)] {
         let filter = ListFilter { customer: Some(customer.to_owned()), ..ListFilter::default() };

@@ -186,6 +186,7 @@ async fn billing_pages(admin: &AdminProcess, sizes: DealerBenchSizes) -> Vec<Ben
     let days = format!("{customer}/changes?first_day={}&last_day={}", day(8), day(4));
     let month_end = |days_ago: u32| format!("/usage/month-end?month={}", &day(days_ago)[..7]);
     let final_days_ago = FINAL_AFTER_DAYS.min(sizes.dealer_days);
+    let to_send = format!("/usage/send-statements?month={}", &day(final_days_ago)[..7]);
 
     let mut rows = Vec::new();
     for (what, path, shown, text) in [
@@ -195,6 +196,7 @@ async fn billing_pages(admin: &AdminProcess, sizes: DealerBenchSizes) -> Vec<Ben
         ("a customer's changes in any days", days, 1..=usize::MAX, "not whole billing periods"),
         ("an earlier month's end", month_end(final_days_ago), 0..=0, "EUR"),
         ("this month's end", month_end(0), 0..=0, "EUR"),
+        ("the statements to send", to_send, 0..=0, "EUR"),
         ("a customer's checks", "/usage/checks?customer=Customer%201".to_owned(), 0..=usize::MAX, "Checks"),
         ("all checks", "/usage/checks".to_owned(), 0..=usize::MAX, "Checks"),
     ] {
