@@ -18,9 +18,12 @@ use crate::delivery::relay::stored_relay;
 use crate::delivery::statement::statement_text;
 use crate::delivery::transport::{NO_RELAY, RelayMail, send_through_relay};
 use crate::jobs::ServerJobKey;
+use crate::model::CustomerKey;
 use crate::model::period::Month;
 use crate::store::AdminStore;
+use crate::store::audit::AuditActor;
 use crate::store::delivery_queue::now_ms;
+use crate::store::scope::CustomerScope;
 
 /// The pause after each mail. It keeps hundreds of statements within the rate limits of relays.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +45,8 @@ const TOO_LARGE: &str =
     "the statement is too large for a mail: send its CSV file, or give the customer a login";
 
 /// The longest due mail. It waits while the masked fields of one of its customer's sites are being erased.
-const DUE_SQL: &str = "SELECT c.name AS customer, m.month, m.until_ms, m.email, m.message_id, m.queued_at_ms, m.due_ms
+const DUE_SQL: &str = "SELECT c.name AS customer, c.key AS customer_key, m.month, m.until_ms, m.email, m.message_id,
+         m.queued_at_ms, m.due_ms
      FROM statement_mails m JOIN customers c ON c.key = m.customer
      WHERE m.state = 'pending' AND m.due_ms <= $1 AND NOT EXISTS
          (SELECT 1 FROM privacy p JOIN sites s ON s.key = p.site WHERE p.forget <> 0 AND s.customer = m.customer)
@@ -56,6 +60,7 @@ pub type StatementRenderer =
 #[derive(sqlx::FromRow)]
 struct DueMail {
     customer: String,
+    customer_key: CustomerKey,
     month: String,
     until_ms: i64,
     email: String,
@@ -168,7 +173,10 @@ impl StatementSender {
 
     /// The mail and its printable page; `None` if that is too large.
     async fn compose(&self, due: &DueMail) -> anyhow::Result<Option<(OutgoingMail, MailAttachment)>> {
-        let store = &self.store;
+        // In the customer's scope, a site that it has sold has its former name, and not the buyer's.
+        let scope = CustomerScope::one(due.customer_key);
+        let store = &self.store.restricted(scope, AuditActor::command_line()).with_server_capacity();
+
         let month: Month = due.month.parse().map_err(anyhow::Error::msg)?;
         let mut report =
             month_report(store, month, Some(due.customer.as_str()), Millis(uint(now_ms()))).await?;
