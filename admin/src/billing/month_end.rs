@@ -122,6 +122,8 @@ pub struct UndeliveredBill {
 const BILL_DELIVERIES_SQL: &str = "FROM deliveries d JOIN customers c ON c.key = d.customer
      JOIN bill_periods p ON p.until_ms = d.at_ms AND (p.customer = d.customer OR p.site = d.site) WHERE d.kind = 'bill'";
 const STATEMENT_MAILS_SQL: &str = "FROM statement_mails m JOIN customers c ON c.key = m.customer";
+const DELETE_FAILED_MAIL_SQL: &str =
+    "DELETE FROM statement_mails WHERE month = $1 AND customer = $2 AND last_error IS NOT NULL";
 
 /// The bills in scope that could not be delivered, the oldest first.
 pub(crate) async fn undelivered_bills(store: &AdminStore) -> Result<Vec<UndeliveredBill>, sqlx::Error> {
@@ -446,7 +448,8 @@ async fn done_customers(
     Ok(periods.into_keys().collect())
 }
 
-/// Marks the final bills of a month as done, or undoes that.
+/// Marks the final bills of a month as done, or undoes that. The mark for one customer also gives up a failed mail of its
+/// statement.
 pub async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Result<(), ActionError> {
     let month: Month = mark.month.parse().map_err(ActionError::invalid)?;
     let query = UsageQuery { customer: mark.customer.clone(), ..UsageQuery::new(UsagePeriod::Month(month)) };
@@ -475,6 +478,11 @@ pub async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Resu
     for (customer, all) in periods {
         let concerns = &CustomerScope::one(all[0].customer_key);
         let mut changed = 0;
+        if mark.customer.is_some() && !mark.undo {
+            let delete = sqlx::query(DELETE_FAILED_MAIL_SQL).bind(month.short()).bind(all[0].customer_key);
+            changed += delete.execute(&mut *tx).await?.rows_affected();
+        }
+
         for site_period in all {
             let write = sqlx::query(sql)
                 .bind(month.short())

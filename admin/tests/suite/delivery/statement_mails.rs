@@ -128,3 +128,22 @@ async fn refused_statement_is_shown_until_a_customers_operator_sends_it_to_the_c
     assert_eq!(world.relay.mails().len(), 1);
     world.admin.stop().await;
 }
+
+#[apply(test_on_both)]
+async fn failed_statement_leaves_home_when_its_own_bill_is_marked_as_done() {
+    let world = DeliveryWorld::with_two_bills().await;
+    let root = &world.root;
+    world.finalize().await;
+    world.set_contact("Acme", "unknown@example.com").await;
+    world.set_relay().await;
+    root.expect(200, SEND, &request(Some("Acme"), false)).await;
+    world.statement_when("Acme", "failed").await;
+
+    root.expect(303, "POST /usage/month-end", &format!("month={}", month())).await;
+    assert_eq!(world.bill_state("Acme").await, "failed");
+
+    root.expect(303, "POST /usage/month-end", &format!("month={}&customer=Acme", month())).await;
+    assert_eq!(world.bill_state("Acme").await, "done");
+    assert_eq!(root.expect(200, "GET /api/v1/home", "").await["undelivered_bills"], json!([]));
+    world.admin.stop().await;
+}
