@@ -7,6 +7,7 @@
 use quire_proto::id::Millis;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
+use crate::alerts::log_line::log_alert_change;
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::model::SiteKey;
 use crate::store::AdminStore;
@@ -52,6 +53,7 @@ pub(crate) async fn set_dealer_alert(
         announce(&mut tx, *site, id, now_ms).await?;
         tx.commit().await?;
         store.notify_changed();
+        log_alert_change(store, *site, id).await?;
     }
 
     match (current, kept) {
@@ -114,5 +116,5 @@ async fn raise(
     announce(&mut tx, site, &id, now_ms).await?;
     tx.commit().await?;
     store.notify_changed();
-    Ok(())
+    Ok(log_alert_change(store, site, &id).await?)
 }

@@ -10,6 +10,7 @@ pub(crate) mod announce;
 pub(crate) mod dealer;
 mod dispatch;
 pub(crate) mod list;
+mod log_line;
 pub(crate) mod overdue;
 mod overdue_delay;
 mod wording;

@@ -7,6 +7,7 @@ use quire_proto::id::Millis;
 use quire_proto::message::severity::AlertSeverity;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
+use crate::alerts::log_line::log_alert_change;
 use crate::database::{AdminStoreError, int};
 use crate::model::{SiteKey, format_time, period};
 use crate::store::AdminStore;
@@ -56,12 +57,12 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
         let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
         let insert = insert.bind(OPENING_DUE).bind(i64::from(OVERDUE_SEVERITY.number()));
         let id: Option<String> = insert.fetch_optional(&mut *tx).await?;
-        if let Some(id) = id {
-            announce(&mut tx, site, &id, int(now.0)?).await?;
-        }
+        let Some(id) = id else { continue };
 
+        announce(&mut tx, site, &id, int(now.0)?).await?;
         tx.commit().await?;
         store.notify_changed();
+        log_alert_change(store, site, &id).await?;
     }
     Ok(())
 }
@@ -88,6 +89,7 @@ pub async fn clear_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
         announce(&mut tx, site, &id, int(now.0)?).await?;
         tx.commit().await?;
         store.notify_changed();
+        log_alert_change(store, site, &id).await?;
     }
     Ok(())
 }

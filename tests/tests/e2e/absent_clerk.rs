@@ -316,5 +316,13 @@ fn clerk_who_was_away_finds_one_mail_settles_one_page_and_gets_the_right_bills()
         Ok(())
     })?;
     ensure!(dealer.mails(ACCOUNTS, 3)?.len() == 3, "a bill was sent twice");
+
+    wait("the alert's lines for a SIEM", TIMEOUT, || {
+        let log = std::fs::read_to_string(dealer.cluster.log_of("admin"))?;
+        let lines = Vec::from_iter(log.lines().filter(|line| line.contains("name=\"billing on hold\"")));
+        let has = |event: &str| lines.iter().any(|line| line.contains(event));
+        ensure!(has("alert.opened") && has("alert.cleared"), "{lines:?}");
+        Ok(())
+    })?;
     dealer.cluster.finish()
 }
