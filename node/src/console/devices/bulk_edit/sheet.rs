@@ -1,6 +1,6 @@
 //! The reader of an edited device list, in CSV or xlsx. It needs a header with a column that names the printer, and one to set.
 
-use quire_proto::input::fold_word;
+use quire_proto::input::{csv_unguarded, fold_word};
 use quire_web::sheet::cells::{RowCells, check_width, excerpt, mark};
 use quire_web::sheet::headings::{SheetColumn, column_of};
 use quire_web::sheet::values::{AS_TEXT, is_blank, unformatted};
@@ -102,7 +102,8 @@ impl Header {
                     edit.problem =
                         Some(format!("the column “{heading}” holds {text} in place of a text: {AS_TEXT}"));
                 }
-                ColumnRole::Value(position) => edit.values[position] = Some(text.to_owned()),
+                // A download that was saved as a workbook still has its apostrophes.
+                ColumnRole::Value(position) => edit.values[position] = Some(csv_unguarded(text)),
             }
         }
 
@@ -220,5 +221,21 @@ impl RowSink for EditReader {
     fn note(&mut self, note: String) -> Result<(), String> {
         self.notes.push(note);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn download_saved_as_a_workbook_loses_the_apostrophes_before_its_formulas() {
+        let cells = |texts: [&str; 2]| {
+            RowCells::from_iter(texts.map(|text| format!("{}{text}", mark::TEXT)).into_iter().enumerate())
+        };
+        let header = Header::of(&cells(["serial", "location"]), usize::MAX).unwrap();
+
+        let edit = header.read_row(&cells(["CNB1234567", "'-1 West,'+2 East"]), String::new());
+        assert_eq!(edit.values[1].as_deref(), Some("-1 West,+2 East"));
     }
 }
