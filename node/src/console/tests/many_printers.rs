@@ -172,3 +172,22 @@ async fn selected_printers_are_edited_after_a_preview_that_is_still_current() {
     }
     site.state.cluster.clone().shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn numbers_that_a_spreadsheet_reformats_stay_and_their_rows_are_used() {
+    let dir = TempDir::new().unwrap();
+    let site = PrinterSite::start(&dir).await;
+    let assets = [("BUSY123456", "004711"), ("MONO123456", "1.10"), ("QUIET12345", "123456789012")];
+    let edits = assets.map(|(serial, asset)| json!({"device": serial, "asset": asset}));
+    site.edit(json!({"edits": edits})).await;
+
+    let file = "serial;asset;name\nBUSY123456;4711;A\nMONO123456;1.1;B\nQUIET12345;1,23457E+11;C\nBLIND12345;n/a;D\n";
+    let plan = site.preview_file(file).await;
+    let changes = plan["changes"].as_array().unwrap();
+    assert!(changes.len() == 4 && changes.iter().all(|change| change["field"] == "name"), "{plan}");
+    assert!(plan["notes"].to_string().contains("has reformatted 3 values"), "{plan}");
+
+    let plan = site.preview_file("serial;asset\nQUIET12345;9,87654E+11\n").await;
+    assert!(plan["problems"].to_string().contains("into the number"), "{plan}");
+    site.state.cluster.clone().shutdown().await;
+}

@@ -12,7 +12,7 @@ use quire_proto::input::normalize_name;
 use quire_proto::reading::Facts;
 use quire_proto::store::DeviceRow;
 use quire_web::counted;
-use quire_web::sheet::values::{AS_TEXT, check_identifier, is_error};
+use quire_web::sheet::values::{AS_TEXT, check_identifier, is_blank, is_error, is_scientific};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -123,10 +123,11 @@ impl DeviceEditPlan {
         let mut plan = DeviceEditPlan::default();
         let mut seen = HashSet::new();
         let mut still_reported = 0_u64;
+        let mut reformatted = Vec::new();
         for (edit, found) in wanted.iter().zip(found) {
             let checked = found.and_then(|device| match contradicted.get(device.id.as_str()) {
                 Some(places) => Err(format!("{places} give the same printer different values: remove one")),
-                None => Ok((device, new_values(device, edit)?)),
+                None => Ok((device, new_values(device, edit, &mut reformatted)?)),
             });
             let (device, values) = match checked {
                 Ok(checked) => checked,
@@ -153,6 +154,12 @@ impl DeviceEditPlan {
             let values = counted(&still_reported, "value");
             plan.notes.push(format!(
                 "{values} cannot be emptied: without an entered value, the printer's own is shown"
+            ));
+        }
+        if let Some(first) = reformatted.first() {
+            let values = counted(&(reformatted.len() as u64), "value");
+            plan.notes.push(format!(
+                "the spreadsheet has reformatted {values}, such as {first}. Quire keeps its own. To change one, {AS_TEXT}"
             ));
         }
         Ok(plan)
@@ -189,8 +196,26 @@ fn quoted(text: &str) -> String {
     format!("“{}”", String::from_iter(text.chars().take(MAX_QUOTED_CHARS)).replace(char::is_control, " "))
 }
 
-/// The values of an edit that differ from the device's, each with its position in [`FIELDS`].
-fn new_values(device: &DeviceSummary, edit: &WantedEdit) -> Result<Vec<(usize, String)>, String> {
+/// Whether a cell is what a spreadsheet makes of `present` as a number: `4711` of `004711`, `1.1` of `1.10`, or
+/// `1.23E+11` of `123456789012`.
+fn is_reformatted(cell: &str, present: &str) -> bool {
+    let number = |text: &str| text.replace(',', ".").parse::<f64>().ok().filter(|number| number.is_finite());
+    let Some((shown, stored)) = number(cell).zip(number(present)) else { return false };
+    if !is_scientific(cell) {
+        return shown == stored && cell.len() < present.len();
+    }
+
+    let decimals = cell.find(['E', 'e']).unwrap_or_default().saturating_sub("1.".len());
+    format!("{shown:.decimals$e}") == format!("{stored:.decimals$e}")
+}
+
+/// The values of an edit that differ from the device's, each with its position in [`FIELDS`]. Those that a spreadsheet has
+/// only reformatted are described in `reformatted` instead.
+fn new_values(
+    device: &DeviceSummary,
+    edit: &WantedEdit,
+    reformatted: &mut Vec<String>,
+) -> Result<Vec<(usize, String)>, String> {
     let mut values = Vec::new();
     for (position, wanted) in edit.values.iter().enumerate() {
         let present = value_of(&device.reading.facts, position);
@@ -206,6 +231,13 @@ fn new_values(device: &DeviceSummary, edit: &WantedEdit) -> Result<Vec<(usize, S
             continue;
         }
 
+        if edit.is_from_file && present.is_empty() && is_blank(&wanted) {
+            continue;
+        }
+        if edit.is_from_file && is_reformatted(&wanted, present) {
+            reformatted.push(format!("{} to {} in {}", quoted(present), quoted(&wanted), edit.place));
+            continue;
+        }
         if edit.is_from_file && is_error(&wanted) {
             return Err(format!(
                 "the {noun} is the error {}: mend the formula, or {AS_TEXT}",
