@@ -189,5 +189,8 @@ async fn numbers_that_a_spreadsheet_reformats_stay_and_their_rows_are_used() {
 
     let plan = site.preview_file("serial;asset\nQUIET12345;9,87654E+11\n").await;
     assert!(plan["problems"].to_string().contains("into the number"), "{plan}");
+
+    let plan = site.preview_file("serial;asset\n1,23457E+11;A1\n").await;
+    assert!(plan["problems"].to_string().contains("turned the serial number into"), "{plan}");
     site.state.cluster.clone().shutdown().await;
 }

@@ -22,6 +22,8 @@ use crate::console::device_index::DeviceSummary;
 const NOUNS: [&str; 3] = ["name", "location", "asset number"];
 /// A message quotes this much of a value.
 const MAX_QUOTED_CHARS: usize = 60;
+/// The most leading zeros that a serial number is assumed to have lost.
+const MAX_LOST_ZEROS: usize = 12;
 
 /// By what an edit names its device, the most reliable first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -331,6 +333,9 @@ impl<'d> DeviceFinder<'d> {
         let mut why = "it names no printer: add an id, a serial number or an IP address".to_owned();
         for (key, text) in &edit.keys {
             let mut matching = self.matching(*key, text);
+            if matching.is_empty() && *key == DeviceKey::Serial {
+                self.check_unknown_serial(text)?;
+            }
             if matching.iter().any(|device| !device.is_expired && !device.is_replaced) {
                 matching.retain(|device| !device.is_expired && !device.is_replaced);
             }
@@ -346,6 +351,13 @@ impl<'d> DeviceFinder<'d> {
             }
         }
         Err(why)
+    }
+
+    /// Names the cause if no printer has a serial number because a spreadsheet has damaged it.
+    fn check_unknown_serial(&mut self, text: &str) -> Result<(), String> {
+        let mut padded = (1..=MAX_LOST_ZEROS).map(|zeros| format!("{}{text}", "0".repeat(zeros)));
+        let stored = padded.find(|serial| !self.matching(DeviceKey::Serial, serial).is_empty());
+        check_identifier(DeviceKey::Serial.noun(), text, stored.as_deref()).map(drop)
     }
 
     fn matching(&mut self, key: DeviceKey, text: &str) -> Vec<&'d DeviceSummary> {
