@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quire_cluster::{ChangeSet, ChangeSubscriber, Cluster};
 use quire_coordinator::exposure::ExposureInputs;
+use quire_coordinator::identity::overrides;
 use quire_coordinator::metering::{meters, monthly};
 use quire_coordinator::settings::{NetworkLabel, Settings};
 use quire_coordinator::store::rows;
@@ -73,6 +74,8 @@ pub(super) struct DeviceSummary {
     pub(super) network: Arc<NetworkLabel>,
     /// The latest reading, with the operator's overrides applied and without sources.
     pub(super) reading: Reading,
+    /// When an operator entered each of [`overrides::FIELDS`]; `None` if it has no override.
+    pub(super) entered_at_ms: [Option<u64>; 3],
     pub(super) status: Option<Status>,
     pub(super) metered_at_ms: u64,
     pub(super) is_expired: bool,
@@ -94,10 +97,13 @@ impl DeviceSummary {
         let mut reading = convert::decode(&row.reading).unwrap_or_default();
         apply_overrides(&row, &mut reading);
         let may_print_color = quire_device::may_print_color(&reading);
+        let entered_at_ms = overrides::FIELDS
+            .map(|field| row.typed.iter().find(|typed| typed.field == field).map(|typed| typed.at_ms));
 
         DeviceSummary {
             ip: address::socket(&row.address).map(|at| at.ip()),
             network,
+            entered_at_ms,
             status: rows::status(&row, reading.status),
             metered_at_ms: row.metered_at_ms,
             is_expired: row.expired_at_ms > 0,

@@ -141,6 +141,9 @@ async fn uploaded_device_list_changes_only_edited_cells_and_names_bad_rows() {
     assert_eq!(site.edit(json!({"file": file, "skip_problems": true})).await.0, StatusCode::OK);
     assert_eq!(site.device("BUSY123456").await["location"], "Büro 2");
 
+    let notes = site.preview_file(&download).await["notes"].to_string();
+    assert!(notes.contains("replaces 1 entered value. The latest, “Büro 2”"), "{notes}");
+
     site.edit(json!({"edits": [{"device": "127.0.0.1", "location": ""}]})).await;
     assert_eq!(site.device("BUSY123456").await["location"], "=Hall, \"B\"");
     site.state.cluster.clone().shutdown().await;

@@ -8,6 +8,7 @@ use quire_coordinator::identity::overrides::{FIELDS, MAX_VALUE_BYTES, is_valid_v
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::address::Mac;
 use quire_proto::convert;
+use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
 use quire_proto::reading::Facts;
 use quire_proto::store::DeviceRow;
@@ -126,6 +127,7 @@ impl DeviceEditPlan {
         let mut seen = HashSet::new();
         let mut still_reported = 0_u64;
         let mut reformatted = Vec::new();
+        let mut overwritten = Vec::new();
         for (edit, found) in wanted.iter().zip(found) {
             let checked = found.and_then(|device| match contradicted.get(device.id.as_str()) {
                 Some(places) => Err(format!("{places} give the same printer different values: remove one")),
@@ -143,6 +145,11 @@ impl DeviceEditPlan {
             for (position, value) in values {
                 if !seen.insert((device.id.as_str(), position)) {
                     continue;
+                }
+                if edit.is_from_file
+                    && let Some(at_ms) = device.entered_at_ms[position]
+                {
+                    overwritten.push((at_ms, value_of(&device.reading.facts, position)));
                 }
                 match planned_edit(tables, device, position, value)? {
                     Some(change) => plan.changes.push(change),
@@ -164,6 +171,7 @@ impl DeviceEditPlan {
                 "the spreadsheet has reformatted {values}, such as {first}. Quire keeps its own. To change one, {AS_TEXT}"
             ));
         }
+        plan.notes.extend(overwritten_note(&overwritten));
         Ok(plan)
     }
 
@@ -196,6 +204,18 @@ fn value_of(facts: &Facts, position: usize) -> &str {
 
 fn quoted(text: &str) -> String {
     format!("“{}”", String::from_iter(text.chars().take(MAX_QUOTED_CHARS)).replace(char::is_control, " "))
+}
+
+/// The warning that an old download would undo later edits. `overwritten` has each entered value with its time.
+fn overwritten_note(overwritten: &[(u64, &str)]) -> Option<String> {
+    let &(at_ms, value) = overwritten.iter().max()?;
+    let values = counted(&(overwritten.len() as u64), "entered value");
+    let at = quire_web::exact(&Millis(at_ms).rfc3339());
+
+    Some(format!(
+        "the file replaces {values}. The latest, {}, is from {at}. If the file is older, download the list again",
+        quoted(value)
+    ))
 }
 
 /// Whether a cell is what a spreadsheet makes of `present` as a number: `4711` of `004711`, `1.1` of `1.10`, or
@@ -270,11 +290,12 @@ fn planned_edit(
     let field = FIELDS[position];
     let is_reported = value.is_empty();
 
+    if is_reported && device.entered_at_ms[position].is_none() {
+        return Ok(None);
+    }
+
     let after = if is_reported {
         let row: DeviceRow = tables.row(Table::Devices, device.id.as_bytes())?.unwrap_or_default();
-        if row.typed.iter().all(|typed| typed.field != field) {
-            return Ok(None);
-        }
         value_of(&convert::decode(&row.reading).unwrap_or_default().facts, position).to_owned()
     } else {
         value
