@@ -44,7 +44,7 @@ pub(super) struct ActivityLine {
 
 impl ActivityLine {
     fn new(event: &JsonRow) -> Self {
-        let what = event.text("what");
+        let what = quire_web::plain_alert_text(event.text("what"));
         let (title, detail) = match event.text("kind").as_str() {
             "alert-raised" => (format!("Alert opened: {}", event.text("field")), what),
             "alert-cleared" => (format!("Alert cleared: {}", event.text("field")), what),
@@ -132,4 +132,18 @@ async fn list(
         return Ok(csv_response("activity", &CSV_COLUMNS, rows));
     }
     Ok(render_page(&ActivityPage { head, device: as_json(&state, &row.id)?, table }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn past_alert_is_worded_like_an_open_one() {
+        let event =
+            json!({"kind": "alert-raised", "field": "low toner", "what": "Black: toner, low, 4 % left"});
+        assert_eq!(ActivityLine::new(&JsonRow(event)).detail, "Black: toner is low, 4 % left");
+    }
 }
