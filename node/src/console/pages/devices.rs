@@ -17,6 +17,7 @@ use quire_coordinator::planner::{ExplainedReader, ReaderExplainer};
 use quire_coordinator::store::reading_index;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
+use quire_proto::reading::CounterField;
 use quire_proto::store::{DeviceRow, UnitRow};
 use quire_proto::{address, convert};
 use quire_web::routing::{get, post};
@@ -77,6 +78,17 @@ struct DevicePage {
     pager: ReadingPager,
     chart: Option<Chart>,
     history: HistoryCards,
+}
+
+impl DevicePage {
+    /// The meters that its latest reading lacks: `monochrome, colour`.
+    fn lost_meter_labels(&self) -> String {
+        let label = |name: String| match CounterField::from_name(&name) {
+            Some(field) => field.label().to_lowercase().replace(',', ""),
+            None => name,
+        };
+        Vec::from_iter(self.device.texts("lost_meters").into_iter().map(label)).join(", ")
+    }
 }
 
 #[derive(Deserialize)]
