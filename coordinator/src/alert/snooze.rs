@@ -80,9 +80,13 @@ pub(crate) fn begin(
 
     let until = Millis(asked.until_ms).rfc3339()[.."YYYY-MM-DDThh:mm".len()].replace('T', " ");
     let held = counted(&(held as u64), "open alert");
-    let what = format!("{} {} until {until} UTC ({held}): {}", verb(asked), asked.about, asked.reason);
-    audit(tables, index, at_ms, &asked.by, what.clone());
-    Ok(Answer::Changes(what))
+    let text =
+        |about: &str, reason: &str| format!("{} {about} until {until} UTC ({held}): {reason}", verb(asked));
+
+    // A support bundle leaves out what is between backticks.
+    let quoted_reason = format!("`{}`", asked.reason);
+    audit(tables, index, at_ms, &asked.by, text(&audited_scope(asked), &quoted_reason));
+    Ok(Answer::Changes(text(&asked.about, &asked.reason)))
 }
 
 /// Ends a snooze, which makes the alerts that only it held due.
@@ -103,10 +107,24 @@ pub(crate) fn end(
 
     let kind = if ended.acknowledges { "acknowledgement" } else { "snooze" };
     let due = counted(&(changed.iter().filter(|row| row.snooze.is_none()).count() as u64), "open alert");
-    let what = format!("ended the {kind} of {}, with {due} to send", ended.about);
+    let text = |about: &str| format!("ended the {kind} of {about}, with {due} to send");
     let by = if command.by.is_empty() { CLUSTER_ACTOR } else { command.by.as_str() };
-    audit(tables, index, at_ms, by, what.clone());
-    Ok(Answer::Changes(what))
+    audit(tables, index, at_ms, by, text(&audited_scope(&ended)));
+    Ok(Answer::Changes(text(&ended.about)))
+}
+
+/// What a snooze covers, for the audit log. Support bundles contain that, so it names a printer only by its id.
+fn audited_scope(snooze: &AlertSnooze) -> String {
+    let of_alert = snooze.subject.strip_prefix("device/").and_then(|rest| rest.split('/').next());
+    let device = of_alert.unwrap_or(snooze.device.as_str());
+
+    if device.is_empty() {
+        snooze.about.clone()
+    } else if snooze.rule.is_empty() {
+        format!("the printer {device}")
+    } else {
+        format!("“{}” for the printer {device}", snooze.rule)
+    }
 }
 
 /// Removes the acknowledgements that hold no alert. They never hold a later one, and would fill the list until their ends.

@@ -240,6 +240,22 @@ fn acknowledged_loss_is_sent_when_it_has_grown() {
 }
 
 #[test]
+fn audit_entries_of_a_snooze_name_a_printer_only_by_its_id_and_quote_the_reason() {
+    let mut site = Site::new();
+    let device = site.device(10).id;
+    let base = AlertSnooze { about: "CNB1234".into(), reason: "in repair".into(), ..AlertSnooze::default() };
+
+    site.begin(AlertSnooze { device: device.clone(), ..base.clone() });
+    site.begin(AlertSnooze { subject: format!("device/{device}/supply/1"), ..base });
+    site.end_due(UNTIL);
+
+    let audit: Vec<AuditRow> = site.state.tables.all(Table::Audit, &[]).unwrap();
+    let texts = Vec::from_iter(audit.iter().rev().take(4).map(|row| row.what.as_str()));
+    assert!(texts.iter().all(|text| text.contains(&device) && !text.contains("CNB1234")), "{texts:?}");
+    assert!(texts[3].ends_with(": `in repair`"), "{texts:?}");
+}
+
+#[test]
 fn snooze_is_refused_before_version_18() {
     let mut site = Site::new();
     site.state.edit_meta(|meta| meta.cluster_version = 17);

@@ -134,7 +134,7 @@ async fn first_page_shows_critical_alerts_first_until_their_network_is_snoozed()
     assert!(!console.get("/").await.contains("<b>meters lost"));
     let page = console.get("/alerts").await;
     assert!(page.contains("Snoozed: the network 127.0.0.0/24") && !page.contains("<b>move"), "{page}");
-    assert!(console.get("/api/v1/audit").await.contains("(429 open alerts): <b>move"));
+    assert!(console.get("/api/v1/audit").await.contains("(429 open alerts): `<b>move`"));
     cluster.clone().shutdown().await;
 }
 
