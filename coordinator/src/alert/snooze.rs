@@ -31,6 +31,8 @@ const KEY: &[u8] = b"snoozes";
 const MAX_SNOOZES: usize = 500;
 /// The author of the audit entry when a snooze's time is over.
 const CLUSTER_ACTOR: &str = "cluster";
+/// The start of the subject of a loss in several networks. A later loss with that subject may be in quite other ones.
+const SPREAD_LOSS: &str = "network/*/";
 
 /// The snoozes that have not been ended, oldest first.
 pub fn list(tables: &(impl TableRead + ?Sized)) -> Result<Vec<AlertSnooze>, TableError> {
@@ -246,7 +248,8 @@ impl SnoozeMatcher {
         let index = self.index;
         let applies = |snooze: &AlertSnooze| {
             let holds_it = row.snooze.as_ref().is_some_and(|held| held.id == snooze.id);
-            (!snooze.acknowledges || snooze.id == index || holds_it)
+            let holds_later_ones = !snooze.acknowledges && !snooze.subject.starts_with(SPREAD_LOSS);
+            (holds_later_ones || snooze.id == index || holds_it)
                 && (snooze.subject.is_empty() || snooze.subject == row.subject)
                 && (snooze.rule.is_empty() || names_rule(&snooze.rule, &row.rule))
         };

@@ -256,6 +256,21 @@ fn audit_entries_of_a_snooze_name_a_printer_only_by_its_id_and_quote_the_reason(
 }
 
 #[test]
+fn snoozed_loss_of_several_networks_hides_no_later_loss() {
+    let mut site = Site::new();
+    site.lose(10, false);
+    site.begin(AlertSnooze { subject: LOSS.into(), ..AlertSnooze::default() });
+    assert!(site.is_quiet());
+
+    let clearing =
+        AlertChange { rule: "printers lost".into(), subject: LOSS.into(), ..AlertChange::default() };
+    site.state.propose(35_000, vec![clearing]);
+    site.lose(200, false);
+
+    assert_eq!(site.send(), [true]);
+}
+
+#[test]
 fn snooze_is_refused_before_version_18() {
     let mut site = Site::new();
     site.state.edit_meta(|meta| meta.cluster_version = 17);
