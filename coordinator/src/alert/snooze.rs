@@ -257,6 +257,15 @@ impl SnoozeMatcher {
             return Ok(None);
         }
 
+        // A loss whose printers all answer again is in no network, and is about to clear.
+        if let Some(held) = &row.snooze
+            && !row.title.is_empty()
+            && self.snoozes.iter().any(|(snooze, _)| snooze.id == held.id)
+            && self.lost_printers(tables, &row.subject)?.is_empty()
+        {
+            return Ok(Some(held.clone()));
+        }
+
         let mut first_to_end: Option<&AlertSnooze> = None;
         for place in self.places(tables, row)? {
             let covering = self

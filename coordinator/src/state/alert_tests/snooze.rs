@@ -271,6 +271,19 @@ fn snoozed_loss_of_several_networks_hides_no_later_loss() {
 }
 
 #[test]
+fn snoozed_loss_stays_held_between_the_return_of_its_printers_and_its_clearing() {
+    let mut site = Site::new();
+    site.begin(of_network("10.0.0.0/25"));
+    site.lose(10, false);
+
+    let device = DeviceRow { silence: None, ..site.device(10) };
+    site.state.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+    site.begin(of_network("10.0.0.128/25"));
+
+    assert!(site.is_quiet());
+}
+
+#[test]
 fn snooze_is_refused_before_version_18() {
     let mut site = Site::new();
     site.state.edit_meta(|meta| meta.cluster_version = 17);
