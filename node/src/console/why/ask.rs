@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::Searchers;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::schedule::search_window::SearchWindow;
 use quire_coordinator::silence::address::SilenceCause;
 use quire_coordinator::silence::batch::{ControlAddresses, DiagnosisTarget};
@@ -48,12 +49,23 @@ pub(in crate::console) async fn start(
     by: &str,
     sweep: SweepAfter,
 ) -> Result<usize, ApiError> {
+    start_outside(state, addresses, by, sweep, HiddenNetworks::default()).await
+}
+
+/// Like [`start`], but no address in `hidden` is probed as a neighbour.
+pub(super) async fn start_outside(
+    state: &Arc<ConsoleState>,
+    addresses: Vec<IpAddr>,
+    by: &str,
+    sweep: SweepAfter,
+    hidden: HiddenNetworks,
+) -> Result<usize, ApiError> {
     if state.cluster.is_search_paused() {
         return Err(bad_request(message::search_paused().text));
     }
 
     let cluster = state.cluster.clone();
-    let planning = tokio::task::spawn_blocking(move || plan(&cluster, &addresses));
+    let planning = tokio::task::spawn_blocking(move || plan(&cluster, &addresses, &hidden));
     let AskPlan { mut targets, closed } = planning.await.map_err(ApiError::internal)??;
     if let Some(reason) = closed.filter(|_| targets.is_empty()) {
         return Err(bad_request(reason));
@@ -83,7 +95,7 @@ pub(super) fn probes_of(
     cluster: &Cluster,
     ip: IpAddr,
 ) -> Result<(Vec<DiagnosisTarget>, Option<String>), TableError> {
-    let AskPlan { targets, closed } = plan(cluster, &[ip])?;
+    let AskPlan { targets, closed } = plan(cluster, &[ip], &HiddenNetworks::default())?;
     Ok((targets.into_iter().map(|target| target.probe).collect(), closed))
 }
 
@@ -93,7 +105,7 @@ struct AskPlan {
     closed: Option<String>,
 }
 
-fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<AskPlan, TableError> {
+fn plan(cluster: &Cluster, addresses: &[IpAddr], hidden: &HiddenNetworks) -> Result<AskPlan, TableError> {
     let tables = cluster.view();
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let explainer = AddressExplainer::new(&tables, &settings)?;
@@ -126,6 +138,7 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<AskPlan, TableError> 
             let is_control = |other: &IpAddr| {
                 !addresses.contains(other)
                     && explainer.exclusion_of(*other).is_none()
+                    && !hidden.covers_network(&other.to_string())
                     && !is_silent_printer(*other)
             };
             let controls = ControlAddresses::of(&unit, is_control);

@@ -111,7 +111,11 @@ pub(in crate::console) async fn explain(
         return Ok(to_finding(as_unanswered(place)));
     };
 
-    ask::start(state, vec![ip], by, SweepAfter::Never).await.map_err(|error| error.message().to_owned())?;
+    let meta = rows::meta(&state.cluster.view()).map_err(|error| error.to_string())?;
+    let hidden = HiddenNetworks::without_labels(&meta);
+    let started = ask::start_outside(state, vec![ip], by, SweepAfter::Never, hidden).await;
+    started.map_err(|error| error.message().to_owned())?;
+
     let asked = tokio::time::timeout(ASK_TIMEOUT, wait_for_answer(state, ip)).await;
     let mut asked = asked.map_err(|_| "the collectors did not finish in time: try again")??;
 
