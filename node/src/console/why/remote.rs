@@ -191,7 +191,7 @@ fn to_finding(mut answer: AddressAnswer) -> AddressFinding {
     let cause = answer.cause.and_then(|cause| serde_json::to_value(cause).ok());
     AddressFinding {
         whereabouts: answer.whereabouts(),
-        listed: answer.is_listed(),
+        listed: answer.is_listed() && answer.cause.is_none(),
         cause: cause.as_ref().and_then(|cause| cause.as_str()).unwrap_or_default().to_owned(),
         what: answer.what,
         reason: answer.reason.unwrap_or_default(),
@@ -229,4 +229,18 @@ pub(in crate::console) async fn test_credential(
         }
     }
     Ok(finding)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_printer_is_no_good_finding_once_the_probes_name_a_fault() {
+        let listed = AddressAnswer::new(IpAddr::from([10, 1, 0, 5]), WhyOutcome::Printer);
+        let switched_off = AddressAnswer { cause: Some(WhyCause::SwitchedOff), ..listed.clone() };
+
+        assert!(to_finding(listed).is_good());
+        assert!(!to_finding(switched_off).is_good());
+    }
 }
