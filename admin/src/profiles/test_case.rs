@@ -44,8 +44,9 @@ impl ProfileTestCase<'_> {
         let numbers: HashMap<&str, u64> =
             objects.iter().filter_map(|object| Some((object.oid.as_str(), object.number?))).collect();
 
-        // The case has no pages, unless its author must add them for the profile's sake.
-        let needs_pages = self.tried.requests.iter().any(|request| !request.method.starts_with("SNMP"));
+        // The case has no pages, unless its author must add them for the profile's sake. The requests do not tell, because
+        // they include those of other profiles.
+        let needs_pages = !self.tried.pages.is_empty();
         let is_in_case = |value: &&TriedValue| needs_pages || !value.source.contains('/');
 
         let mut expect = Map::new();
@@ -89,6 +90,8 @@ fn recorded_count(value: &TriedValue, numbers: &HashMap<&str, u64>) -> Option<u6
 mod tests {
     use std::io::read_to_string;
 
+    use quire_proto::upstream::TriedRequest;
+
     use super::*;
 
     #[test]
@@ -109,8 +112,13 @@ mod tests {
             source: source.to_owned(),
             ..TriedValue::default()
         });
-        let tried =
-            ProfileTry { profile: "../acme-c1".to_owned(), values: values.into(), ..ProfileTry::default() };
+        let of_page_reader = TriedRequest { method: "GET".to_owned(), ..TriedRequest::default() };
+        let tried = ProfileTry {
+            profile: "../acme-c1".to_owned(),
+            values: values.into(),
+            requests: vec![of_page_reader],
+            ..ProfileTry::default()
+        };
         let case =
             ProfileTestCase { source: "//! name", tried: &tried, snmprec: "1.3.1|65|7000\n1.3.2|65|3000\n" };
 

@@ -49,7 +49,7 @@ impl TriedView {
         self.result.requests.iter().filter(|request| request.blocked).count()
     }
 
-    /// Whether the profile has read web pages. They stay on site, so a test lacks them.
+    /// Whether the read has requested web pages, with this profile or another.
     pub(super) fn reads_pages(&self) -> bool {
         self.result.requests.iter().any(|request| !request.method.starts_with("SNMP"))
     }
