@@ -24,9 +24,8 @@ const WRONG: [&str; 15] = [
 /// Words that a busy printer has, too.
 const FAILED: [&str; 9] =
     ["fail", "denied", "refused", "rejected", "unauthori", "unable", "cannot", "try again", "fehlgeschlagen"];
-const BUSY: [&str; 18] = [
+const BUSY: [&str; 17] = [
     "busy",
-    "in use",
     "too many users",
     "too many sessions",
     "another user",
@@ -104,7 +103,7 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     // The first page after a login may say that the printer is busy with a job.
     let has_menu =
         !has_form && !is_error && evidence.has_new_session && evidence.controls >= MIN_MENU_CONTROLS;
-    let says_busy = says(&BUSY) && (!has_menu || says(&FAILED))
+    let says_busy = names_busy(&said) && (!has_menu || says(&FAILED)) && !(says(&FAILED) && says(&["passw"]))
         || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
     match evidence.status {
         _ if says_busy => Verdict::Busy,
@@ -118,6 +117,17 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
         _ if has_menu => Verdict::Accepted,
         _ => Verdict::Probable,
     }
+}
+
+/// Whether a text in lower case says that the printer has no free session. "Login user name" does not say "in use".
+fn names_busy(text: &str) -> bool {
+    let text = text.replace("as another user", "");
+    let is_in_use = text.match_indices("in use").any(|(at, found)| {
+        !text[..at].ends_with(char::is_alphabetic)
+            && !text[at + found.len()..].starts_with(char::is_alphabetic)
+    });
+
+    is_in_use || BUSY.iter().any(|word| text.contains(word))
 }
 
 #[cfg(test)]
@@ -148,6 +158,11 @@ mod tests {
             (form("Wrong password, or another user is logged in"), Verdict::Refused),
             (form("The maximum number of attempts is reached"), Verdict::Refused),
             (form("Varattu"), Verdict::Busy),
+            (form("The account is in use."), Verdict::Busy),
+            (form("Authentication has failed. Check the login user name."), Verdict::Refused),
+            (form("Access denied. Log in as another user"), Verdict::Refused),
+            (form("Login failed. Check the password. Status: busy"), Verdict::Refused),
+            (page("Logged in user: meter"), Verdict::Probable),
             (LoginEvidence { reply: r#"{"error":"BUSY"}"#.into(), ..form("") }, Verdict::Busy),
             (LoginEvidence { status: 500, ..page("") }, Verdict::Unclear),
             (LoginEvidence { is_cut_off: true, ..form("") }, Verdict::Unclear),
