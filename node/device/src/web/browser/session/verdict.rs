@@ -24,6 +24,18 @@ const WRONG: [&str; 15] = [
 /// Words that a busy printer has, too.
 const FAILED: [&str; 9] =
     ["fail", "denied", "refused", "rejected", "unauthori", "unable", "cannot", "try again", "fehlgeschlagen"];
+/// Phrases that outweigh a logout button or a menu, which the page of a refusal may have, too.
+const REFUSALS: [&str; 9] = [
+    "login failed",
+    "logon failed",
+    "authentication failed",
+    "authentication has failed",
+    "anmeldung fehlgeschlagen",
+    "wrong password",
+    "incorrect password",
+    "invalid password",
+    "password is incorrect",
+];
 const BUSY: [&str; 17] = [
     "busy",
     "too many users",
@@ -93,7 +105,10 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     };
     let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
 
-    if evidence.has_new_marker && !is_error && !(says(&WRONG) && (has_form || says(&["passw"]))) {
+    // A first page may offer to change the password, and count failed attempts. The header's `logged-in` settles that.
+    let is_about_password = has_form || !evidence.needs_marker && says(&["passw"]);
+    let is_contradicted = says(&REFUSALS) || says(&WRONG) && is_about_password;
+    if evidence.has_new_marker && !is_error && !is_contradicted {
         return Verdict::Accepted;
     }
     if says(&WRONG) {
@@ -105,6 +120,8 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
         !has_form && !is_error && evidence.has_new_session && evidence.controls >= MIN_MENU_CONTROLS;
     let says_busy = names_busy(&said) && (!has_menu || says(&FAILED)) && !(says(&FAILED) && says(&["passw"]))
         || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
+    let whole_text = evidence.new_text.to_lowercase();
+    let names_refusal = REFUSALS.iter().any(|phrase| whole_text.contains(phrase));
     match evidence.status {
         _ if says_busy => Verdict::Busy,
         409 | 503 => Verdict::Busy,
@@ -114,7 +131,7 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
         _ if has_form && evidence.has_blocked_request => Verdict::Unclear,
         _ if has_form => Verdict::Refused,
         _ if evidence.needs_marker => Verdict::Unclear,
-        _ if has_menu => Verdict::Accepted,
+        _ if has_menu && !names_refusal => Verdict::Accepted,
         _ => Verdict::Probable,
     }
 }
@@ -139,8 +156,14 @@ mod tests {
         let page =
             |text: &str| LoginEvidence { status: 200, new_text: text.into(), ..LoginEvidence::default() };
         let form = |text: &str| LoginEvidence { has_password_field: true, ..page(text) };
+        let marked = |text: &str| LoginEvidence { has_new_marker: true, needs_marker: true, ..page(text) };
+        let long_refusal = format!("Login failed. {}", "Help ".repeat(MAX_MESSAGE_CHARS));
 
         let cases = [
+            (LoginEvidence { has_new_marker: true, ..form("Authentication failed") }, Verdict::Refused),
+            (LoginEvidence { has_new_session: true, controls: 5, ..page(&long_refusal) }, Verdict::Probable),
+            (marked("Change password. Failed attempts: 0"), Verdict::Accepted),
+            (marked("Wrong password"), Verdict::Refused),
             (LoginEvidence { has_new_marker: true, ..page("Invalid paper size") }, Verdict::Accepted),
             (LoginEvidence { has_new_marker: true, ..form("Choose a new password") }, Verdict::Accepted),
             (LoginEvidence { has_new_marker: true, ..form("Wrong password") }, Verdict::Refused),
