@@ -111,7 +111,11 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     if evidence.has_new_marker && !is_error && !is_contradicted {
         return Verdict::Accepted;
     }
-    if says(&WRONG) {
+
+    // A printer may call itself locked while another user is logged in.
+    let own_busy = busy_text.map(str::to_lowercase).filter(|text| said.contains(text.as_str()));
+    let is_locked_by_user = own_busy.as_ref().is_some_and(|text| text.contains("locked"));
+    if WRONG.into_iter().any(|word| said.contains(word) && !(is_locked_by_user && word == "locked")) {
         return Verdict::Refused;
     }
 
@@ -119,7 +123,7 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     let has_menu =
         !has_form && !is_error && evidence.has_new_session && evidence.controls >= MIN_MENU_CONTROLS;
     let says_busy = names_busy(&said) && (!has_menu || says(&FAILED)) && !(says(&FAILED) && says(&["passw"]))
-        || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
+        || own_busy.is_some();
     let whole_text = evidence.new_text.to_lowercase();
     let names_refusal = REFUSALS.iter().any(|phrase| whole_text.contains(phrase));
     match evidence.status {
@@ -194,5 +198,8 @@ mod tests {
         for (evidence, expected) in cases {
             assert_eq!(judge(&evidence, Some("varattu")), expected, "{evidence:?}");
         }
+
+        assert_eq!(judge(&form("Locked by the panel"), Some("locked by")), Verdict::Busy);
+        assert_eq!(judge(&form("Wrong password. Locked by the panel"), Some("locked by")), Verdict::Refused);
     }
 }
