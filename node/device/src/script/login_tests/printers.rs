@@ -130,7 +130,8 @@ pub(super) fn frames(log: &mut PrinterLog, request: &Received) -> Response {
         "GET /entry.html" => page(
             "<form method=post action=/language><button>English</button></form>\
              <form method=post action=/check.cgi><input type=hidden name=once value=TOKEN>\
-             <select name=account><option>admin<option>meter</select><input type=password name=word>\
+             <select name=account><option>admin<option>meter</select>\
+             <select id=loginMode><option>Local<option>Network</select><input type=password name=word>\
              <input type=submit value=OK></form>",
         ),
         "POST /check.cgi" => {

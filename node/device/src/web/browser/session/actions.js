@@ -79,11 +79,13 @@
         }
     });
 
+    const optionFor = (list, text) => [...list.options]
+        .find(option => [option.value, option.text.trim()].some(own => own.toLowerCase() == text.toLowerCase()));
+
     // Frameworks replace an element's own `value`, and notice only the prototype's.
     const type = (field, text) => {
         if (field.tagName == 'SELECT') {
-            const isMeant = option => [option.value, option.text.trim()].some(own => own.toLowerCase() == text.toLowerCase());
-            field.selectedIndex = ([...field.options].find(isMeant) || field.selectedOptions[0] || {}).index;
+            field.selectedIndex = (optionFor(field, text) || field.selectedOptions[0] || {}).index;
         } else {
             field.focus();
             Object.getOwnPropertyDescriptor(field.ownerDocument.defaultView.HTMLInputElement.prototype, 'value').set.call(field, text);
@@ -102,9 +104,14 @@
         const isBefore = element => password && element.compareDocumentPosition(password) & Node.DOCUMENT_POSITION_FOLLOWING;
         const inputs = all('input, select').filter(element => inScope(element) && isShown(element) && isBefore(element)
             && !element.readOnly && ['text', 'email', 'tel', 'number', 'select-one'].includes(element.type));
+        // A field for the domain or the language may have "login" in its name, too.
+        const candidates = inputs.filter(element => !/domain|realm|lang/i.test(element.name + element.id));
+        const named = candidates.filter(element => /user|login|account|admin/i.test(element.name + element.id));
+        const isInput = element => element.tagName == 'INPUT';
+        const offersUser = element => !isInput(element) && args.name && optionFor(element, args.name);
         const user = args.user ? find(args.user)
-            : inputs.findLast(element => /user|login|account|admin/i.test(element.name + element.id))
-                || inputs.findLast(element => element.tagName == 'INPUT');
+            : named.findLast(isInput) || candidates.findLast(offersUser) || candidates.findLast(isInput)
+                || named.at(-1) || inputs.findLast(isInput);
         if (args.user && !user) return { problem: 'the page has no element for `user`', missing: true };
         if (user && !['INPUT', 'SELECT'].includes(user.tagName)) return { problem: '`user` is not an input field' };
 
