@@ -355,7 +355,9 @@ impl RequestFilter {
                 self.logout_status = None;
             }
             Permit::Unlisted => {
-                let key = if self.phase == Phase::LoggingOut { "logout" } else { "allow" };
+                // The logout may lead on to a page with a similar name, and a header has only one `logout` line.
+                let is_logout = self.phase == Phase::LoggingOut && !self.is_logged_out();
+                let key = if is_logout { "logout" } else { "allow" };
                 self.missing_lines.push(format!("{key}: {line}"));
             }
             Permit::Allowed => self.add_token(format!("{} {}", request.target(), body_text(request))),
