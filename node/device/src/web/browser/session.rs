@@ -259,6 +259,8 @@ impl Session {
         let list = Arc::clone(&self.filter.list);
         if self.needs_logout() && logout_is_plain(&list) && list.logout_control.is_none() {
             self.filter.send_logout().await;
+            // The request may have lacked a token that only the page's script adds.
+            self.filter.logout_status = self.filter.logout_status.filter(|status| *status != 401);
         }
         if self.needs_logout() {
             drop(tokio::time::timeout(LOGOUT_CLICK_TIMEOUT, self.click_logout()).await);
