@@ -3,6 +3,8 @@
 use quire_proto::reading::CounterField;
 use quire_proto::upstream::{ProfileTry, TriedRequest, TriedValue};
 
+const LOGOUT_WORDS: [&str; 4] = ["logout", "logoff", "signout", "signoff"];
+
 /// One field of the reading that the profile gives.
 pub(super) struct TriedRow {
     pub(super) label: String,
@@ -57,7 +59,23 @@ impl TriedView {
     /// The header line that a request lacks. A POST gets none, so that no single click can change a printer.
     pub(super) fn allow_line(&self, request: &TriedRequest) -> Option<String> {
         let is_undeclared = request.blocked || request.outcome.ends_with("not declared");
-        (is_undeclared && request.method == "GET").then(|| format!("allow: GET {}", request.target))
+        if !is_undeclared || request.method != "GET" {
+            return None;
+        }
+
+        let key = if self.is_logout(&request.target) { "logout" } else { "allow" };
+        Some(format!("{key}: GET {}", request.target))
+    }
+
+    /// Whether a GET logs out. On an open printer, the run's error names each missing line. Otherwise the words decide.
+    fn is_logout(&self, target: &str) -> bool {
+        let asks_for = |key: &str| self.result.error.contains(&format!("{key}: GET {target}`"));
+        let text = target.to_lowercase().replace(['_', '-'], "");
+        let is_named = text
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .any(|part| LOGOUT_WORDS.into_iter().any(|word| part.ends_with(word)));
+
+        asks_for("logout") || is_named && !asks_for("allow")
     }
 
     /// What the dealer asks of the customer's IT, if the site has yet to approve the profile's requests.
