@@ -115,15 +115,17 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     // A printer may call itself locked while another user is logged in.
     let own_busy = busy_text.map(str::to_lowercase).filter(|text| said.contains(text.as_str()));
     let is_locked_by_user = own_busy.as_ref().is_some_and(|text| text.contains("locked"));
-    if WRONG.into_iter().any(|word| said.contains(word) && !(is_locked_by_user && word == "locked")) {
+    let is_excused = |word: &str| is_locked_by_user && word == "locked";
+    if WRONG.into_iter().any(|word| said.contains(word) && !is_excused(word)) {
         return Verdict::Refused;
     }
 
     // The first page after a login may say that the printer is busy with a job.
     let has_menu =
         !has_form && !is_error && evidence.has_new_session && evidence.controls >= MIN_MENU_CONTROLS;
-    let says_busy = names_busy(&said) && (!has_menu || says(&FAILED)) && !(says(&FAILED) && says(&["passw"]))
-        || own_busy.is_some();
+    let may_be_busy = if says(&FAILED) { !says(&["passw"]) } else { !has_menu };
+    let says_busy = own_busy.is_some() || may_be_busy && names_busy(&said);
+
     let whole_text = evidence.new_text.to_lowercase();
     let names_refusal = REFUSALS.iter().any(|phrase| whole_text.contains(phrase));
     match evidence.status {
