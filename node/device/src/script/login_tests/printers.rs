@@ -87,7 +87,7 @@ const APP: &str = "
         wipe.onclick = () => call({op: 'wipe'});
         bye.onclick = () => confirm('Really?') && call({op: 'logout', key});
         meters.onclick = async () => {
-            call({op: 'remember', tab: 'meters'}).catch(() => {});
+            await fetch('/rpc', {method: 'POST', body: JSON.stringify({op: 'remember', tab: 'meters'})});
             const {total} = await call({op: 'meters'});
             setTimeout(() => out.innerHTML = `<b id=total>${total}</b>`, 900);
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chromiumoxide::Command;
 use chromiumoxide::cdp::browser_protocol::fetch::{
-    ContinueRequestParams, EventRequestPaused, FailRequestParams, HeaderEntry,
+    ContinueRequestParams, EventRequestPaused, FailRequestParams, FulfillRequestParams, HeaderEntry,
 };
 use chromiumoxide::cdp::browser_protocol::inspector::EventTargetCrashed;
 use chromiumoxide::cdp::browser_protocol::network::{ErrorReason, ResourceType};
@@ -17,7 +17,7 @@ use chromiumoxide::cdp::browser_protocol::page::{
 use chromiumoxide::cdp::js_protocol::runtime::EvaluateParams;
 use data_encoding::BASE64;
 use quire_proto::request_list::RequestList;
-use reqwest::Url;
+use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -320,6 +320,14 @@ impl Tab {
             if self.is_main_document(&event) {
                 self.blocked_page = Some(line);
             }
+        }
+
+        // A script that waits for its POST, such as one that stores the chosen tab, would stop at a network error.
+        let is_from_script = matches!(kind, ResourceType::Xhr | ResourceType::Fetch);
+        if is_from_script && request.method != "GET" && filter.phase == Phase::Browsing {
+            let status = i64::from(StatusCode::METHOD_NOT_ALLOWED.as_u16());
+            let refusal = FulfillRequestParams::new(event.request_id.clone(), status);
+            return ignore_withdrawn(self.page.execute(refusal).await.map(drop));
         }
         self.abort(&event).await
     }
