@@ -149,7 +149,7 @@ impl AddressAnswer {
     /// The CSS class of the outcome.
     pub fn tone(&self) -> &'static str {
         match self.outcome {
-            WhyOutcome::Printer | WhyOutcome::Moved => "good",
+            WhyOutcome::Printer | WhyOutcome::Moved if self.cause.is_none() => "good",
             WhyOutcome::Rejected | WhyOutcome::Unassigned => "bad",
             _ => "warn",
         }
