@@ -580,7 +580,7 @@ impl HttpSession {
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(bytes)
+        client::decoded(response, bytes, self.max_page_bytes)
     }
 
     /// Sends a request, and records what it shows of the port and its server.

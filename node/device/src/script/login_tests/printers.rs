@@ -1,10 +1,13 @@
 //! Made-up printers with the habits of common login pages.
 
+use std::io::Read as _;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use flate2::Compression;
+use flate2::read::GzEncoder;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -69,6 +72,12 @@ fn page(body: &str) -> Response {
     Html(format!("<!DOCTYPE html><title>Printer</title>{body}").replace("TOKEN", TOKEN)).into_response()
 }
 
+fn compressed(text: &str) -> Response {
+    let mut body = Vec::new();
+    GzEncoder::new(text.as_bytes(), Compression::fast()).read_to_end(&mut body).unwrap();
+    ([(header::CONTENT_ENCODING, "gzip"), (header::CONTENT_TYPE, "text/javascript")], body).into_response()
+}
+
 const APP: &str = "
     const main = document.querySelector('main');
     let key;
@@ -93,7 +102,7 @@ const APP: &str = "
         };
     };";
 
-/// One script, which encrypts the password and posts everything to one path. There is room for one session.
+/// One compressed script, which encrypts the password and posts everything to one path. There is room for one session.
 pub(super) fn single_page(log: &mut PrinterLog, request: &Received) -> Response {
     let message: Value = serde_json::from_str(&request.body).unwrap_or_default();
     let is_known = log.has_session && request.headers.get("x-key").is_some_and(|key| *key == TOKEN);
@@ -105,7 +114,7 @@ pub(super) fn single_page(log: &mut PrinterLog, request: &Received) -> Response 
             "<main><input id=who><input id=word type=password><button id=go>Sign in</button></main>\
              <script src=app.js></script>",
         ),
-        ("GET /app.js", _) => APP.into_response(),
+        ("GET /app.js", _) => compressed(APP),
         ("POST /rpc", "nonce") => reply(json!({"shift": 3})),
         ("POST /rpc", "login") if log.has_session => reply(json!({"error": "Another user is logged in."})),
         ("POST /rpc", "login") => {

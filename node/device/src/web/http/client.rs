@@ -1,10 +1,11 @@
 //! Configuration of the HTTP library for devices, and classification of its errors.
 
 use std::error::Error;
-use std::io;
+use std::io::{self, Read as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flate2::read::GzDecoder;
 use reqwest::{Request, Response, Url, header};
 use tokio::time::{Instant, timeout_at};
 use tower::BoxError;
@@ -104,6 +105,19 @@ pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>,
         Err(error) if !has_length && is_cut_off(&error) => Ok(None),
         chunk => chunk.map_err(|error| classify_error(&error)),
     }
+}
+
+/// The content of a body. Some devices store their scripts compressed, and send them so although Quire does not ask for it.
+pub(super) fn decoded(response: &Response, body: Vec<u8>, max_bytes: usize) -> Result<Vec<u8>, WebError> {
+    let encoding = response.headers().get(header::CONTENT_ENCODING);
+    if body.is_empty() || !encoding.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip")) {
+        return Ok(body);
+    }
+
+    let mut content = Vec::new();
+    let mut decoder = GzDecoder::new(body.as_slice()).take(max_bytes as u64 + 1);
+    decoder.read_to_end(&mut content).map_err(|_| WebError::Garbled)?;
+    if content.len() > max_bytes { Err(WebError::LimitExceeded) } else { Ok(content) }
 }
 
 fn is_cut_off(error: &SendError) -> bool {
