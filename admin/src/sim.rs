@@ -151,6 +151,15 @@ impl EnrolledSite {
     pub async fn update_device(&self, news: &DeviceNews, now: Millis) -> anyhow::Result<()> {
         let mut tx = self.store.begin().await?;
         lock_site(&mut tx, self.site.key).await?;
+
+        // An update moves only the readings of the site's present cluster.
+        for face in &news.faces {
+            let adopt = sqlx::query(
+                "UPDATE reading_origins SET cluster_id = (SELECT cluster_id FROM sites WHERE key = $1), hash = NULL
+                 WHERE site = $1 AND face = $2 AND cluster_id <> (SELECT cluster_id FROM sites WHERE key = $1)",
+            );
+            adopt.bind(self.site.key).bind(face).execute(&mut *tx).await?;
+        }
         let applied = apply_news(&mut tx, self.site.key, news, now).await?;
 
         let count = sqlx::query("UPDATE sites SET device_count = device_count + $1 WHERE key = $2");
