@@ -39,8 +39,11 @@ fn each_loss_of_printers_is_one_mail_with_its_cause_and_a_night_or_a_new_fleet_i
     let cluster = site.start_cluster()?;
 
     rotate_the_community(&mut site, &cluster, &browser)?;
+    site.await_sweeps(&cluster)?;
     add_a_firewall_rule(&mut site, &cluster, &browser)?;
+    site.await_sweeps(&cluster)?;
     move_a_vlan(&mut site, &cluster, &browser)?;
+    site.await_sweeps(&cluster)?;
     switch_off_for_a_night(&site, &cluster)?;
     replace_a_fleet(&mut site, &cluster, &browser)?;
     site.finish(cluster)

@@ -206,13 +206,19 @@ impl Site {
                 coverage.replace('\u{202f}', "").starts_with(&format!("{printers} printers in")),
                 "{coverage}"
             );
+            Ok(())
+        })?;
+        self.await_sweeps(&cluster)?;
+        Ok(cluster)
+    }
 
-            // A fault that stops a running sweep rightly opens `search slowed` too.
+    /// A fault that stops a running sweep rightly opens `search slowed` too. New settings start one.
+    pub(super) fn await_sweeps(&self, cluster: &TestCluster) -> Result<()> {
+        self.wait_until("the end of the sweep", || {
             let status = cluster.quire("n1", &["status"])?.ok()?;
             ensure!(status.contains("none due"), "{status}");
             Ok(())
-        })?;
-        Ok(cluster)
+        })
     }
 
     pub(super) fn advance_clock(&self, minutes: u64) -> Result<()> {
