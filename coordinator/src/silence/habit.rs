@@ -243,17 +243,18 @@ impl Habit {
             Vec::from_iter(absences.filter(|absence| length_ms(absence) >= MIN_ABSENCE_MS))
         };
 
+        let before_closure_ms = since_ms.saturating_sub(memory_ms - MEMORY_MS);
         let mut silent_hours = *unread;
         silent_hours.add_recurring(
             &of_kind(AbsenceKind::Night),
             24,
-            since_ms.saturating_sub(NIGHT_RECURS_MS),
+            before_closure_ms.saturating_sub(NIGHT_RECURS_MS),
         );
         let without_weekends = silent_hours;
         silent_hours.add_recurring(
             &of_kind(AbsenceKind::Weekend),
             WEEK_HOURS,
-            since_ms.saturating_sub(WEEKEND_RECURS_MS),
+            before_closure_ms.saturating_sub(WEEKEND_RECURS_MS),
         );
 
         let long = kinds.iter().filter(|(kind, _)| matches!(kind, AbsenceKind::Other | AbsenceKind::Mended));

@@ -16,6 +16,10 @@ use crate::store::rows::DAY_MS;
 pub(super) const UNEXPLAINED_DAYS: f64 = 0.75;
 /// A printer with known nights joins such a loss once it is so late. Its first mail then counts printers of all habits.
 const LATE_MS: u64 = 2 * HOUR_MS;
+/// The time in which the printers of a site are switched off for the night.
+const EVENING_MS: u64 = 3 * HOUR_MS;
+/// A member that has looked off for so long leaves. That is more than a weekend, and less than its own alert waits.
+const MAX_OFF_MS: u64 = 66 * HOUR_MS;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loss(pub(super) LossRow);
@@ -65,7 +69,7 @@ impl Loss {
     }
 
     /// The probes carry no user, and a rejection is forgotten while a printer is off.
-    fn is_shown_by(&self, printer: &SilentPrinter) -> bool {
+    pub(super) fn is_shown_by(&self, printer: &SilentPrinter) -> bool {
         printer.kind() == self.kind()
             || (self.kind() == CauseKind::Login && printer.cause() == Cause::Credentials)
     }
@@ -74,7 +78,7 @@ impl Loss {
     pub(super) fn fits(&self, site: &SiteSilence<'_>, printer: &SilentPrinter, is_in_range: bool) -> bool {
         // To a probe, a printer with SNMPv3 that has just come on looks like one with another community.
         let may_be_back = printer.cause() == Cause::Credentials && !printer.has_missed_since_cause();
-        if !self.is_shown_by(printer) || may_be_back {
+        if printer.kind() != self.kind() || may_be_back || (!is_in_range && site.may_be_transient(printer)) {
             return false;
         }
 
@@ -90,7 +94,21 @@ impl Loss {
 
         // A fault on the path stops all printers of a range, also those that were off when it began.
         let is_behind_fault = !self.kind().shows_open_path() && printer.is_overdue();
-        is_in_range && printer.kind() == self.kind() && (is_behind_fault || site.is_proven(printer))
+        (is_in_range && is_behind_fault)
+            || (site.is_proven(printer) && (is_in_range || self.is_same_evening(site, printer)))
+    }
+
+    /// With frequent reads, a first evening would otherwise open a loss for every three printers. A range that stops as a
+    /// whole is an incident of its own.
+    fn is_same_evening(&self, site: &SiteSilence<'_>, printer: &SilentPrinter) -> bool {
+        let range = &site.ranges[printer.range];
+        let is_whole_range = range.printers.len() > 1 && range.is_mostly_silent();
+        let may_be_habit = !printer.has_known_nights && !cause::is_certain_fault(printer.cause());
+
+        may_be_habit
+            && !is_whole_range
+            && self.is_hidden() == site.is_hidden(printer)
+            && printer.last_seen_ms.abs_diff(self.onset_from_ms) <= EVENING_MS
     }
 
     /// Whether a printer from which nothing comes back is lost, rather than off for its first night or its user's day at home.
@@ -152,8 +170,10 @@ impl Loss {
     fn has_outlasted(&self, site: &SiteSilence<'_>, printer: &SilentPrinter) -> bool {
         let since_ms = printer.silence.cause_since_ms;
         let is_mended = self.recovered > 0 && since_ms < self.changed_at_ms;
-        let is_gone =
-            printer.silence.missed_at_ms.saturating_sub(since_ms) as f64 >= SILENT_DAYS * DAY_MS as f64;
+
+        // A fault on the path looks the same by day and by night.
+        let max_ms = if self.kind().shows_open_path() { MAX_OFF_MS } else { DAY_MS };
+        let is_gone = printer.silence.missed_at_ms.saturating_sub(since_ms) >= max_ms;
         printer.overdue.is_expected && site.is_settled(printer) && (is_mended || is_gone)
     }
 
@@ -190,6 +210,7 @@ impl Loss {
         let kind = self.kind();
         for printer in members.iter().filter(|printer| printer.kind() == kind) {
             let shared = match self.cause() {
+                _ if printer.cause() == Cause::Unprobed && !self.was_shown_by(printer) => Cause::Unprobed,
                 cause if cause == printer.cause() => cause,
                 Cause::Credentials => Cause::IgnoresSnmp,
                 Cause::CutOff => Cause::Dropped,

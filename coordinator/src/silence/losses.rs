@@ -55,6 +55,15 @@ pub fn review(site: &SiteSilence<'_>) -> Option<RecordDiagnoses> {
     review.into_command()
 }
 
+/// The days that the printers of a cohort have missed.
+#[derive(Clone, Copy)]
+struct CohortDays {
+    /// By one of them.
+    min: f64,
+    /// The others may have missed so much less.
+    spread: f64,
+}
+
 struct Review<'a> {
     site: &'a SiteSilence<'a>,
     losses: Vec<Loss>,
@@ -195,12 +204,17 @@ impl<'a> Review<'a> {
         let if_several =
             |group: Vec<&'a SilentPrinter>| if self.site.is_several(&group) { group } else { Vec::new() };
         let unexplained_days = |printer: &SilentPrinter| printer.unexplained_days;
+        let most_of_a_day = CohortDays { min: UNEXPLAINED_DAYS, spread: COHORT_SPREAD_DAYS };
         let unexplained = match kind {
             CauseKind::Absent => None,
-            CauseKind::ReaderOffline => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, if_several),
-            _ => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, |group| self.unexplained(group)),
+            CauseKind::ReaderOffline => self.cohort(alike, unexplained_days, most_of_a_day, if_several),
+            _ => self.cohort(alike, unexplained_days, most_of_a_day, |group| self.unexplained(group)),
         };
-        unexplained.or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, if_several))
+
+        // A silence grows only with a read. With rare ones, each printer would reach its third day alone.
+        let read_days = self.site.settings.metering.every_ms.saturating_sub(HOUR_MS) as f64 / DAY_MS as f64;
+        let three_days = CohortDays { min: SILENT_DAYS, spread: COHORT_SPREAD_DAYS + read_days };
+        unexplained.or_else(|| self.cohort(alike, with_lead, three_days, if_several))
     }
 
     /// The printers of a cohort that neither chance nor their first night explains. A night is nearly as long as the silence
@@ -218,29 +232,27 @@ impl<'a> Review<'a> {
         beyond_chance(UNEXPLAINED_DAYS - self.site.onset_slack_ms() as f64 / DAY_MS as f64)
     }
 
-    /// What `select` leaves of the first group of which it leaves anything. One printer of a group has missed `min_days`, and
+    /// What `select` leaves of the first group of which it leaves anything. One printer of a group has missed the least days, and
     /// is expected now. The others have missed nearly as much, or in another time zone up to a day more.
     fn cohort(
         &self,
         alike: &[&'a SilentPrinter],
         days: impl Fn(&SilentPrinter) -> f64,
-        min_days: f64,
+        CohortDays { min, spread }: CohortDays,
         select: impl Fn(Vec<&'a SilentPrinter>) -> Vec<&'a SilentPrinter>,
     ) -> Option<Vec<&'a SilentPrinter>> {
         let mut candidates = Vec::from_iter(alike.iter().map(|printer| (days(printer), *printer)));
-        candidates.retain(|(missed, printer)| {
-            *missed >= min_days - COHORT_SPREAD_DAYS && self.site.is_settled(printer)
-        });
+        candidates.retain(|(missed, printer)| *missed >= min - spread && self.site.is_settled(printer));
         candidates.sort_by(|one, other| one.0.total_cmp(&other.0));
 
-        let mut next_days = min_days;
+        let mut next_days = min;
         for &(due_days, printer) in &candidates {
             if due_days < next_days || !printer.overdue.is_expected {
                 continue;
             }
             next_days = due_days + COHORT_STEP_DAYS;
 
-            let first = candidates.partition_point(|(missed, _)| *missed < due_days - COHORT_SPREAD_DAYS);
+            let first = candidates.partition_point(|(missed, _)| *missed < due_days - spread);
             let end = candidates.partition_point(|(missed, _)| *missed <= due_days + 1.0);
             let selected = select(candidates[first..end].iter().map(|(_, printer)| *printer).collect());
             if !selected.is_empty() {
@@ -348,6 +360,10 @@ impl<'a> Review<'a> {
             if members.is_empty() || (has_lasted(site.read_round_ms()) && is_over(site, loss, &members)) {
                 loss.ended_at_ms = site.now.0;
                 members.iter().for_each(|printer| self.loss_of[printer.position] = 0);
+
+                let is_past_fault =
+                    |printer: &&&SilentPrinter| loss.was_shown_by(printer) && !loss.is_shown_by(printer);
+                self.ruled_out.extend(members.iter().filter(is_past_fault).map(|printer| printer.position));
             }
         }
     }
@@ -415,15 +431,18 @@ impl<'a> Review<'a> {
 }
 
 /// Whether what is left of a loss that has shrunk is no loss. Its printers then get their own alerts in time.
-fn is_over(site: &SiteSilence<'_>, loss: &LossRow, members: &[&SilentPrinter]) -> bool {
+fn is_over(site: &SiteSilence<'_>, loss: &Loss, members: &[&SilentPrinter]) -> bool {
     let peak = loss.peak.as_ref().map_or(0, |peak| peak.printers);
-    if members.len() as u32 >= peak {
+    let is_proven = |printer: &&SilentPrinter| printer.kind() == loss.kind() && site.is_proven(printer);
+    let is_unmended = loss.recovered == 0 && members.iter().any(is_proven);
+    if members.len() as u32 >= peak || is_unmended {
         return false;
     }
 
-    // Once the fault is mended, printers that are off by habit must not keep its alert open.
-    let is_missed =
-        |printer: &&SilentPrinter| loss.recovered == 0 || printer.shows_fault || printer.is_overdue();
+    // Once the fault is mended, printers that are off by habit must not keep its alert open. One or two that answer again
+    // may never have had the fault.
+    let is_mended = loss.recovered >= silent_count::SEVERAL.min(peak / 4).max(1);
+    let is_missed = |printer: &&SilentPrinter| !is_mended || printer.shows_fault || printer.is_overdue();
     let missed = Vec::from_iter(members.iter().copied().filter(is_missed));
     if loss.cause() == Cause::LoginRejected { missed.is_empty() } else { !site.is_several(&missed) }
 }

@@ -117,9 +117,11 @@ impl SilentPrinter {
         self.overdue.since_ms.is_some()
     }
 
-    /// The time in which a fault must have begun to explain this silence. It may have begun while the printer was off.
+    /// The time in which a fault must have begun to explain this silence. It may have begun while the printer was off or asleep.
     pub(super) fn onset(&self) -> RangeInclusive<u64> {
-        let found_at_ms = if cause::looks_like_fault(self.cause()) { self.silence.cause_since_ms } else { 0 };
+        let is_news =
+            cause::looks_like_fault(self.cause()) || CauseKind::Community.is_in(self.silence.causes);
+        let found_at_ms = if is_news { self.silence.cause_since_ms } else { 0 };
         let latest_ms = self.overdue.since_ms.unwrap_or(self.silence.missed_at_ms).max(found_at_ms);
         self.last_seen_ms.min(latest_ms)..=latest_ms
     }
@@ -340,6 +342,14 @@ impl<'a> SiteSilence<'a> {
             return printer.silence.missed_at_ms >= printer.silence.since_ms + self.confirmation_ms();
         }
         printer.shows_fault && printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed)
+    }
+
+    /// Whether a single probe has found a fault on the path, late in a silence. A router's restart looks like that.
+    pub(super) fn may_be_transient(&self, printer: &SilentPrinter) -> bool {
+        let silence = &printer.silence;
+        matches!(printer.cause(), Cause::NoRoute | Cause::Dropped | Cause::CutOff)
+            && silence.probe.as_ref().is_some_and(|probe| !probe.is_confirmed)
+            && silence.cause_since_ms > silence.since_ms + self.onset_slack_ms()
     }
 
     /// Whether no probe is about to change a printer's cause.

@@ -35,7 +35,7 @@ fn assert_table(rows: &[(Cause, &str)], holds: impl Fn(Cause, Cause) -> bool) {
 #[test]
 fn printer_that_fell_silent_with_a_loss_joins_it_only_if_it_shows_its_cause() {
     let rows = [
-        (LoginRejected, "xx.........."),
+        (LoginRejected, "x..........."),
         (IgnoresSnmp, ".xx........."),
         (SnmpOff, "...x........"),
         (Refused, "....x......."),
@@ -75,6 +75,55 @@ fn printer_with_the_cause_joins_by_its_time_and_its_range() {
     hidden.ranges[0].is_hidden = true;
     assert!(!loss(Refused).fits(&hidden, &showing(Refused), false));
     assert!(loss(Refused).is_ruled_out(&hidden, &showing(Refused)));
+}
+
+#[test]
+fn late_fault_on_the_path_joins_another_ranges_loss_only_once_it_is_confirmed() {
+    const LATE: Edit = |it| it.silence.cause_since_ms = NOW;
+    let cases: [(Cause, &[Edit], bool, bool); 6] = [
+        (NoRoute, &[LATE, UNCONFIRMED], false, false),
+        (Dropped, &[LATE, UNCONFIRMED], false, false),
+        (NoRoute, &[LATE, UNCONFIRMED], true, true),
+        (NoRoute, &[LATE], false, true),
+        (NoRoute, &[UNCONFIRMED], false, true),
+        (Refused, &[LATE, UNCONFIRMED], false, true),
+    ];
+    for (case, (cause, edits, is_in_range, joins)) in cases.into_iter().enumerate() {
+        assert_eq!(loss(cause).fits(&site(), &edited(cause, edits), is_in_range), joins, "{case}");
+    }
+}
+
+#[test]
+fn printer_that_falls_asleep_later_on_its_first_evening_joins_the_same_loss() {
+    // The silent printers of its range of ten.
+    let cases: [(Cause, &[Edit], usize, bool); 6] = [
+        (IgnoresSnmp, &[], 4, true),
+        (IgnoresSnmp, &[], 5, false),
+        (IgnoresSnmp, &[KNOWN_NIGHTS], 1, false),
+        (IgnoresSnmp, &[UNCONFIRMED], 1, false),
+        (IgnoresSnmp, &[|it| it.last_seen_ms = ONSET + 2 * HOUR_MS + 1], 1, false),
+        (Refused, &[], 1, false),
+    ];
+    for (case, (cause, edits, silent, joins)) in cases.into_iter().enumerate() {
+        let mut printer = showing(cause);
+        printer.last_seen_ms = ONSET + 2 * HOUR_MS;
+        edits.iter().for_each(|edit| edit(&mut printer));
+
+        let site = site_of([(10, vec![printer; silent])]);
+        let mut loss = loss(cause);
+        loss.onset_to_ms = loss.onset_from_ms;
+        assert_eq!(loss.fits(&site, &site.printers[0], false), joins, "{case}");
+    }
+}
+
+#[test]
+fn member_leaves_a_fault_on_the_path_after_a_day_with_another_look() {
+    for (hours, leaves) in [(23, false), (24, true)] {
+        let mut printer = showing(Unexplained);
+        printer.silence.causes |= bit(NoRoute);
+        printer.silence.cause_since_ms = NOW - hours * HOUR_MS;
+        assert_eq!(loss(NoRoute).is_ruled_out(&site(), &printer), leaves, "{hours}");
+    }
 }
 
 #[test]
@@ -143,7 +192,7 @@ fn member_that_showed_the_cause_stays_while_it_may_only_be_off() {
 }
 
 #[test]
-fn member_with_another_look_leaves_once_others_have_come_back_or_after_three_days() {
+fn member_with_another_look_leaves_once_others_have_come_back_or_after_a_weekend() {
     const HAD_FAULT: Edit = |it| it.silence.causes |= bit(IgnoresSnmp);
     let cases: [(Cause, &[Edit], u32, bool); 10] = [
         (Unexplained, &[], 0, false),
@@ -152,8 +201,8 @@ fn member_with_another_look_leaves_once_others_have_come_back_or_after_three_day
         (Unexplained, &[UNCONFIRMED], 1, false),
         (Unexplained, &[|it| it.silence.cause_since_ms = NOW - HOUR_MS], 1, false),
         (SwitchedOff, &[UNCONFIRMED], 1, true),
-        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 3 * DAY_MS], 0, true),
-        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 3 * DAY_MS + 1], 0, false),
+        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 66 * HOUR_MS], 0, true),
+        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 66 * HOUR_MS + 1], 0, false),
         (Refused, &[UNCONFIRMED], 0, false),
         (Refused, &[|it| it.silence.cause_since_ms = NOW], 0, false),
     ];
@@ -224,6 +273,7 @@ fn loss_says_no_more_than_all_its_members_show() {
         (CutOff, Unexplained, Dropped, false),
         (OffOrUnreachable, Unexplained, Unexplained, false),
         (Unprobed, Unprobed, Unprobed, true),
+        (Dropped, Unprobed, Unprobed, true),
     ] {
         let mut loss = loss(before);
         loss.answers_ping = true;

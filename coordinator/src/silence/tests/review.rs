@@ -4,12 +4,14 @@ use quire_proto::id::Millis;
 use quire_proto::store::{Absence, LossExtent, LossRow, UnitRow};
 
 use super::super::cause::Cause::{self, *};
+use super::super::cause::bit;
 use super::super::habit::HOUR_MS;
 use super::super::losses::review;
 use super::super::range::RangeSilence;
 use super::super::site::{SilentPrinter, SiteSilence};
 use super::super::wording::{LossText, ending};
 use super::fixture::*;
+use crate::settings::Settings;
 use crate::store::rows::DAY_MS;
 use crate::version::VERSION_17;
 
@@ -78,6 +80,22 @@ fn printers_with_different_habits_are_one_loss_in_a_closure() {
 
     let since_sunday = edited(SwitchedOff, &[|it| it.last_seen_ms = NOW]);
     assert_eq!(counts(&site_of([(30, [vec![due; 3], vec![since_sunday]].concat())])), [(SwitchedOff, 4)]);
+}
+
+#[test]
+fn printers_with_daily_reads_are_one_loss_before_the_first_gets_its_own_alert() {
+    let silent_for = |days: u64| {
+        let mut printer = showing(SwitchedOff);
+        printer.silence.since_ms = NOW - days * DAY_MS;
+        printer.overdue.expected_ms = days * DAY_MS;
+        printer
+    };
+    let mut site: SiteSilence<'_> = site_of([(30, [3, 2, 2, 1].map(silent_for).to_vec())]);
+    assert_eq!(counts(&site), []);
+
+    let daily = Settings::parse("[metering]\nevery = '24h'").unwrap();
+    site.settings = &daily;
+    assert_eq!(counts(&site), [(SwitchedOff, 4)]);
 }
 
 #[test]
@@ -287,7 +305,11 @@ fn loss_is_notified_again_once_it_has_doubled_and_stopped_growing() {
 fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
     // The members, the peak, those that have come back, and the hours since the last change.
     type Case<'a> = (Cause, &'a [Edit], usize, u32, u32, u64, bool);
-    let cases: [Case<'_>; 10] = [
+    let cases: [Case<'_>; 14] = [
+        (Refused, &[], 2, 5, 0, 2, false),
+        (Refused, &[UNCONFIRMED], 2, 5, 0, 2, true),
+        (Refused, &[NO_FAULT, OFF_BY_HABIT], 20, 22, 2, 2, false),
+        (Refused, &[NO_FAULT, OFF_BY_HABIT], 19, 22, 3, 2, true),
         (Refused, &[], 0, 5, 5, 0, true),
         (Refused, &[], 2, 5, 3, 2, true),
         (Refused, &[], 2, 5, 3, 1, false),
@@ -311,6 +333,17 @@ fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
             "{case}"
         );
     }
+}
+
+#[test]
+fn days_of_a_printer_that_is_off_after_a_mended_fault_count_from_then() {
+    const HAD_FAULT: Edit = |it| it.silence.causes |= bit(NoRoute);
+    let off = edited(Unexplained, &[MEMBER, OFF_BY_HABIT, HAD_FAULT]);
+    let mut site = site_with_loss(NoRoute, vec![off, edited(NoRoute, &[MEMBER])], 5, 2 * HOUR_MS);
+    site.losses.losses[0].recovered = 3;
+
+    let members = review(&site).unwrap().members;
+    assert_eq!(Vec::from_iter(members.iter().map(|it| (it.loss, it.is_path_open))), [(0, true), (0, false)]);
 }
 
 #[test]
