@@ -1,13 +1,14 @@
 //! What needed a person and by when, from the [`World`] alone, and the comparison of each mail with that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use quire_proto::store::AlertRow;
 use quire_proto::text::counted;
 
 use super::looks::{self, Look};
 use super::meters::MeterLedger;
-use super::world::{Fault, Habit, Incident, Reply, World};
+use super::world::{Fault, GATEWAY_HOST, Habit, Incident, Reply, World};
 use super::{DAY, HOUR, MINUTE, clock, trace};
 
 const RARELY_USED_SILENCE: u64 = 21 * DAY;
@@ -35,6 +36,10 @@ struct ReadHistory {
     has_had_long_gap: bool,
     /// The end of its latest silence that was longer than a night.
     long_silence_until: u64,
+    /// The end of the latest such silence in a holiday or an incident, which has hidden its habit.
+    hidden_until: u64,
+    /// The looks that probes have had in its present silence.
+    probed: BTreeSet<Look>,
 }
 
 /// A printer that an open alert has to count at some time.
@@ -152,12 +157,36 @@ impl<'w> Ledger<'w> {
         }
     }
 
+    /// A probe may show what no read does: a router's restart, an error that is held back, or no route to the gateway.
+    pub(super) fn handle_probe(&mut self, node: u64, ip: Ipv4Addr, is_unanswered: bool, at: u64) {
+        let subnet = World::subnet_of(ip);
+        let reply = self.world.reply(node, ip, at);
+        let at_gateway = self.world.reply(node, World::address(subnet, GATEWAY_HOST), at);
+
+        let is_held_back =
+            is_unanswered && matches!(reply, Reply::NoHost | Reply::NoRoute | Reply::Prohibited);
+        let replies = [
+            Some(reply),
+            is_held_back.then_some(Reply::Nothing),
+            (reply == Reply::Nothing && at_gateway == Reply::NoRoute).then_some(at_gateway),
+        ];
+        for &printer in &self.world.subnets[subnet].by_host[&ip.octets()[3]] {
+            let looks = Vec::from_iter(replies.iter().filter_map(|reply| self.look(printer, (*reply)?)));
+            self.reads[printer].probed.extend(looks);
+        }
+    }
+
     pub(super) fn handle_read(&mut self, printer: usize, reply: Reply, at: u64) {
         let look = self.look(printer, reply);
         let was_probed = |from: u64, to: u64| {
             to >= from + 2 * HOUR
                 && !self.world.pauses.iter().any(|pause| pause.start < to && from < pause.end)
         };
+        let last_answer = self.reads[printer].last_answer;
+        let was_hidden = look.is_none()
+            && at > last_answer + 20 * HOUR
+            && (self.holiday_of(printer, at).is_some() || self.incident_since_answer(printer, at).is_some());
+
         let reads = &mut self.reads[printer];
         reads.latest_look = look;
         if let Some(look) = look {
@@ -167,11 +196,12 @@ impl<'w> Ledger<'w> {
 
         let silence = at - reads.last_answer;
         let late_reads = 2 * self.world.shape.every.saturating_sub(HOUR);
-        let was_mended =
-            self.world.credential(printer, at) != self.world.credential(printer, reads.last_answer);
+        let was_mended = reads.looks.contains_key(&Look::Prohibited)
+            || self.world.credential(printer, at) != self.world.credential(printer, reads.last_answer);
+        reads.probed.clear();
         for (look, (from, to)) in std::mem::take(&mut reads.looks) {
             // A holiday, or any other absence of several days, is no habit.
-            if was_probed(from, to) && !was_mended && silence < 3 * DAY + late_reads {
+            if was_probed(from, to) && !was_mended && !was_hidden && silence < 3 * DAY + late_reads {
                 reads.earlier.insert((look, silence > DAY));
             }
         }
@@ -181,6 +211,9 @@ impl<'w> Ledger<'w> {
             reads.first_answer.is_some() && silence > 3 * DAY && !was_mended && !was_closed;
         if silence > 20 * HOUR {
             reads.long_silence_until = at;
+        }
+        if was_hidden {
+            reads.hidden_until = at;
         }
         reads.first_answer.get_or_insert(at);
         reads.last_answer = at;
@@ -206,8 +239,12 @@ impl<'w> Ledger<'w> {
             let fault = self.world.incidents[incident].fault;
             self.count(format!("due {why}"));
             let has_expired = now > self.reads[printer].last_answer + EXPIRY;
-            let is_told_and_off = !self.world.printers[printer].is_awake(now)
-                && self.mailed.values().any(|alert| alert.printers.contains(&printer));
+
+            // A printer that is off cannot show the cause that is told.
+            let tells =
+                |alert: &MailedAlert| alert.incident == Some(incident) || alert.printers.contains(&printer);
+            let is_told_and_off =
+                !self.world.printers[printer].is_awake(now) && self.mailed.values().any(tells);
             if !all_counted.contains(&printer)
                 && !has_expired
                 && !is_told_and_off
@@ -348,10 +385,11 @@ impl<'w> Ledger<'w> {
             let missed_from = placed
                 .next_awake(noticeable_from)
                 .map_or(noticeable_from, |awake| awake.start.max(noticeable_from));
-            regular
-                .entry(look)
-                .or_default()
-                .push((self.after_working_days(printer, missed_from, 1), printer));
+            // A printer that is in its first night is overdue before the incident begins.
+            if placed.is_awake(start) || !reads.earlier.is_empty() {
+                let due = self.after_working_days(printer, missed_from, 1);
+                regular.entry(look).or_default().push((due, printer));
+            }
             deadlines.push((self.after_working_days(printer, missed_from, 3), printer, "after three days"));
         }
 
@@ -417,7 +455,11 @@ impl<'w> Ledger<'w> {
             .filter(is_past_victim)
             .map(|it| (it.time.end - it.time.start) / DAY + 3)
             .sum();
-        2 * (self.world.holidays.iter().filter(is_past).count() as u64 + 3 + faulty_days) > known_days
+
+        // Each run of holidays may join a weekend.
+        let past = BTreeSet::from_iter(self.world.holidays.iter().filter(is_past));
+        let runs = past.iter().filter(|day| !past.contains(&(**day + 1))).count().max(1);
+        2 * ((past.len() + 3 * runs) as u64 + faulty_days) > known_days
     }
 
     /// Three printers, or two that have a subnet to themselves.
@@ -459,13 +501,22 @@ impl<'w> Ledger<'w> {
         all.min_by_key(|(_, incident)| incident.fault == Fault::Unplugged).map(|(number, _)| number)
     }
 
+    /// An incident of a printer that has lasted into its present silence.
+    fn incident_since_answer(&self, printer: usize, at: u64) -> Option<usize> {
+        self.world.incidents.iter().position(|incident| {
+            incident.victims.contains(&printer)
+                && incident.time.start <= at
+                && self.reads[printer].last_answer < incident.time.end
+        })
+    }
+
     /// Checks an alert's text whenever an alert or a loss has changed.
     pub(super) fn handle_alert(&mut self, alert: &AlertRow, printers: &[usize], now: u64) {
         if !alert.open || !alert.subject.starts_with("network/") || printers.is_empty() {
             return;
         }
 
-        if let Some(what) = self.false_count(&alert.what, printers, now)
+        if let Some(what) = self.false_count(&alert.what, printers)
             && self.miscounted.insert(alert.id.clone())
         {
             self.fail("counts only its cause", now, &format!("{what}: {:.200}", alert.what));
@@ -476,22 +527,15 @@ impl<'w> Ledger<'w> {
     }
 
     /// What is wrong with the number in a text, or with a printer that it counts.
-    fn false_count(&self, text: &str, printers: &[usize], now: u64) -> Option<String> {
+    fn false_count(&self, text: &str, printers: &[usize]) -> Option<String> {
         if !text.starts_with(&format!("{} ", counted(&(printers.len() as u64), "printer"))) {
             return Some(format!("{} printers are meant", printers.len()));
         }
         let Some(claimed) = looks::claimed_by(text) else { return Some("no known cause".to_owned()) };
 
         let has_shown = |printer: usize| {
-            let placed = &self.world.printers[printer];
-            let ip = World::address(placed.subnet, placed.host_at(now));
-            let node = self.world.subnets[placed.subnet].only_node.unwrap_or(1);
-
-            // A probe may be later than the latest read.
-            self.reads[printer].looks.keys().any(|look| claimed.contains(look))
-                || self
-                    .look(printer, self.world.reply(node, ip, now))
-                    .is_some_and(|look| claimed.contains(&look))
+            let reads = &self.reads[printer];
+            reads.looks.keys().chain(&reads.probed).any(|look| claimed.contains(look))
         };
         let others = Vec::from_iter(printers.iter().filter(|printer| !has_shown(**printer)));
         let first = **others.first()?;
@@ -565,7 +609,9 @@ impl<'w> Ledger<'w> {
             );
         } else {
             let zones = BTreeSet::from_iter(mail.printers.iter().map(|printer| self.zone_of(*printer)));
-            self.excuse("growth", mail.alert.id.clone(), zones.len(), mail);
+            // The printers that are off at weekends follow on Monday.
+            let is_weekend = self.spans_weekend(mail.printers[0], mail.at);
+            self.excuse("growth", mail.alert.id.clone(), zones.len() + usize::from(is_weekend), mail);
         }
     }
 
@@ -577,8 +623,14 @@ impl<'w> Ledger<'w> {
         }
 
         // Without a cause, a printer in its first week may be off for the night.
-        let is_watched = self.reads[printer].first_answer.is_some_and(|first| first + 7 * DAY < start);
-        start + if is_watched { self.world.shape.read_slack() + self.world.shape.reaction() } else { DAY }
+        let reads = &self.reads[printer];
+        let is_watched =
+            reads.first_answer.is_some_and(|first| first.max(reads.hidden_until) + 7 * DAY < start);
+        if is_watched {
+            start + self.world.shape.read_slack() + self.world.shape.reaction()
+        } else {
+            self.after_working_days(printer, start, 1) - self.world.shape.read_slack()
+        }
     }
 
     fn fail_needless(&mut self, mail: &SentMail) -> Option<usize> {
@@ -630,7 +682,7 @@ impl<'w> Ledger<'w> {
         } else if self.world.printers[printer].habit == Habit::RarelyUsed
             && self.is_first_time(printer, mail.at)
         {
-            let occasion = format!("printer {printer} after {}", self.fresh_starts(printer, mail.at));
+            let occasion = format!("printer {printer} after {}", self.fresh_starts(printer));
             self.excuse("a rarely used printer", occasion, 1, mail);
         } else if let Some(holiday) = self.holiday_of(printer, mail.at) {
             // More that went off on one day would be several, which share an alert.
@@ -641,6 +693,9 @@ impl<'w> Ledger<'w> {
                 2,
                 mail,
             );
+        } else if let Some(incident) = self.incident_since_answer(printer, mail.at) {
+            let occasion = format!("incident {incident} {:?}", reads.latest_look);
+            self.excuse("a printer that is off after a fault", occasion, 2, mail);
         } else {
             self.fail_needless(mail);
         }
@@ -668,7 +723,7 @@ impl<'w> Ledger<'w> {
 
         let main = by_incident.into_iter().max_by_key(|(_, victims)| victims.len());
         let main = main.filter(|(_, victims)| 2 * victims.len() >= mail.printers.len());
-        let look = self.common_look(&mail.printers);
+        let look = self.common_look(mail);
         let is_habit = |(number, victims): &(usize, Vec<usize>)| {
             let fault = self.world.incidents[*number].fault;
             fault == Fault::Unplugged
@@ -677,7 +732,9 @@ impl<'w> Ledger<'w> {
 
         match main {
             Some(main) if !is_habit(&main) => {
-                self.record_told(main.0, look, mail);
+                // A mail from a pause has no cause, which a second one may add.
+                let has_cause = !mail.alert.what.contains("No probe has found");
+                self.record_told(main.0, look.filter(|_| has_cause), mail);
                 self.check_cause(mail, self.world.incidents[main.0].fault);
                 self.check_bystanders(mail);
                 Some(main.0)
@@ -712,8 +769,12 @@ impl<'w> Ledger<'w> {
         }
     }
 
-    fn common_look(&self, printers: &[usize]) -> Option<Look> {
-        most_common(printers.iter().filter_map(|printer| self.reads[*printer].latest_look))
+    /// The look that a mail is about. Its printers may have got another since their probes.
+    fn common_look(&self, mail: &SentMail) -> Option<Look> {
+        match looks::claimed_by(&mail.alert.what) {
+            Some([only]) => Some(*only),
+            _ => most_common(mail.printers.iter().filter_map(|printer| self.reads[*printer].latest_look)),
+        }
     }
 
     fn check_cause(&mut self, mail: &SentMail, fault: Fault) {
@@ -742,6 +803,9 @@ impl<'w> Ledger<'w> {
         let holidays =
             Vec::from_iter(mail.printers.iter().filter_map(|printer| self.holiday_of(*printer, at)));
 
+        // A route goes for a whole range, also for its printers whose habit is known.
+        let is_new_route = look == Some(Look::NoRoute) && new_habits.len() >= 3;
+
         let holiday = format!("{:?} {look:?}", most_common(holidays.iter()));
         let is_holiday_told = self.excuses.contains_key(&("a holiday", holiday.clone()));
 
@@ -749,15 +813,19 @@ impl<'w> Ledger<'w> {
             self.fail_needless(mail);
         } else if holidays.len() >= half && (!is_holiday_told || new_habits.len() < half) {
             self.excuse("a holiday", holiday, 1, mail);
-        } else if new_habits.len() >= half {
+        } else if new_habits.len() >= half || is_new_route {
             let occasion = |printer: &usize| {
                 let habit = self.world.printers[*printer].habit;
-                let is_weekend = self.spans_weekend(*printer, at);
+                // The weekend of a printer that is on at night begins on Friday evening.
+                let lead = if habit == Habit::OffAtWeekends { 8 * HOUR } else { 0 };
+                let is_weekend = self.spans_weekend(*printer, at + lead);
                 (
                     self.zone_of(*printer),
                     is_weekend,
                     habit == Habit::RarelyUsed,
-                    self.fresh_starts(*printer, at),
+                    self.fresh_starts(*printer),
+                    self.incident_since_answer(*printer, at),
+                    self.was_found_late(*printer),
                 )
             };
             let occasion = most_common(new_habits.iter().map(occasion));
@@ -785,11 +853,27 @@ impl<'w> Ledger<'w> {
         is_new_look || (self.spans_weekend(printer, at) && !has_had_weekend)
     }
 
-    /// How often a printer's habit may have gone unlearned: a fault has hidden it, or the printer has replaced another.
-    fn fresh_starts(&self, printer: usize, at: u64) -> usize {
-        let has_hidden = |incident: &&Incident| incident.time.end < at && incident.victims.contains(&printer);
+    /// How often a printer's habit may have gone unlearned: a fault or a pause has hidden it, the printer has replaced
+    /// another, or a closure has outlasted the memory of it.
+    fn fresh_starts(&self, printer: usize) -> usize {
+        let World { incidents, pauses, closure, .. } = self.world;
+        let at = self.reads[printer].last_answer;
+
+        let has_hidden =
+            |incident: &&Incident| incident.time.start < at && incident.victims.contains(&printer);
         let is_successor = self.world.printers[printer].life.start > 0;
-        self.world.incidents.iter().filter(has_hidden).count() + usize::from(is_successor)
+        let is_after_closure = !closure.is_empty() && at > super::START + closure.end * DAY;
+        incidents.iter().filter(has_hidden).count()
+            + pauses.iter().filter(|pause| pause.start < at).count()
+            + usize::from(is_successor)
+            + usize::from(is_after_closure)
+    }
+
+    /// Whether a printer was off when the site began, so that its first night comes later.
+    fn was_found_late(&self, printer: usize) -> bool {
+        self.reads[printer]
+            .first_answer
+            .is_some_and(|at| at > self.world.begins_at + self.world.shape.read_slack())
     }
 
     fn spans_weekend(&self, printer: usize, at: u64) -> bool {
@@ -813,15 +897,33 @@ impl<'w> Ledger<'w> {
 
     fn check_cleared(&mut self, mail: &SentMail) {
         let Some(mailed) = self.mailed.remove(&mail.alert.id) else { return };
+        self.postpone_unplugged(&mailed.printers, mail.at);
         let Some(incident) = mailed.incident.map(|number| &self.world.incidents[number]) else { return };
 
-        let still_lost = mailed.printers.iter().filter(|printer| incident.victims.contains(printer)).count();
+        let is_untold = |printer: &&usize| {
+            incident.victims.contains(printer)
+                && !self.mailed.values().any(|other| other.printers.contains(printer))
+        };
+        let still_lost = mailed.printers.iter().filter(is_untold).count();
         if incident.time.contains(&mail.at) && (still_lost >= 3 || incident.fault == Fault::NodeDead) {
             self.fail(
                 "one mail",
                 mail.at,
                 &format!("cleared while it lasts: {} {}", mail.alert.what, mail.alert.why),
             );
+        }
+    }
+
+    /// A route that goes with its last port hides that a printer is unplugged, as a fault does.
+    fn postpone_unplugged(&mut self, printers: &BTreeSet<usize>, at: u64) {
+        for position in 0..self.deadlines.len() {
+            let Deadline { incident, printer, at: due, .. } = self.deadlines[position];
+            if self.world.incidents[incident].fault == Fault::Unplugged
+                && printers.contains(&printer)
+                && self.reads[printer].looks.contains_key(&Look::NoRoute)
+            {
+                self.deadlines[position].at = due.max(self.after_working_days(printer, at, 3));
+            }
         }
     }
 

@@ -141,11 +141,11 @@ impl<'w> LivingSite<'w> {
             self.find_new_printers(ledger);
             self.read_printers(tick_start, ledger);
             if (self.now - self.world.begins_at) % DAY == self.tick {
-                self.sweep();
+                self.sweep(ledger);
             }
             self.commit_spools();
 
-            let has_findings = self.review_and_probe();
+            let has_findings = self.review_and_probe(ledger);
             let has_new_alerts = self.evaluate_rules(ledger);
             if has_findings || has_new_alerts {
                 self.count_printers();
@@ -341,7 +341,7 @@ impl<'w> LivingSite<'w> {
         }
     }
 
-    fn sweep(&mut self) {
+    fn sweep(&mut self, ledger: &mut Ledger<'_>) {
         if self.settings.discovery.paused {
             return;
         }
@@ -354,7 +354,10 @@ impl<'w> LivingSite<'w> {
             for ip in hosts.chain(250..=254).map(|host| World::address(number, host)) {
                 match self.world.reply(node, ip, self.now) {
                     Reply::Printer(_) => outcomes.set(ip.into(), AddressOutcome::Printer, ""),
-                    Reply::RejectsLogin => outcomes.set(ip.into(), AddressOutcome::Rejected, REJECTION),
+                    Reply::RejectsLogin => {
+                        ledger.handle_probe(node, ip, false, self.now);
+                        outcomes.set(ip.into(), AddressOutcome::Rejected, REJECTION)
+                    }
                     Reply::Engine => outcomes.set(ip.into(), AddressOutcome::NeedsCredentials, ""),
                     _ => outcomes.set(ip.into(), AddressOutcome::Silent, ""),
                 };
@@ -427,7 +430,7 @@ impl<'w> LivingSite<'w> {
     }
 
     /// Returns whether a review has changed anything.
-    fn review_and_probe(&mut self) -> bool {
+    fn review_and_probe(&mut self, ledger: &mut Ledger<'_>) -> bool {
         let has_losses = !loss_list::read(&self.state.tables).unwrap().losses.is_empty();
         if self.changed.is_empty() && !has_losses {
             return false;
@@ -454,6 +457,16 @@ impl<'w> LivingSite<'w> {
 
             for round in rounds {
                 let evidence = self.probe(&round.targets);
+                for (target, nodes) in round.targets.iter().zip(&evidence) {
+                    let IpAddr::V4(ip) = target.ip else { unreachable!() };
+                    ledger.handle_probe(
+                        round.node,
+                        ip,
+                        nodes[0].reply() == Some(Evidence::Nothing),
+                        self.now,
+                    );
+                }
+
                 let target_time = probe_time(&round.targets, &evidence);
                 let batch = ProbeBatch::new(&round.targets, evidence);
                 let control_evidence = self.probe(batch.controls());
