@@ -71,6 +71,7 @@ pub(super) struct Site {
     pub(super) namespaces: NamespaceSet,
     /// The read interval, which is also the clock's step.
     pub(super) read_minutes: u64,
+    pub(super) timeout: Duration,
     /// The networks that a test has built itself, each with its number of printers.
     pub(super) other_networks: Vec<(&'static str, usize)>,
     lans: Vec<Lan>,
@@ -103,6 +104,7 @@ impl Site {
             smtp: in_netns(Some(&namespaces.full_name("router")), || SmtpMock::start("10.61.1.1:0"))??,
             namespaces,
             read_minutes: 60,
+            timeout: TIMEOUT,
             other_networks: Vec::new(),
             lans: lans.to_vec(),
             fleets: BTreeMap::new(),
@@ -232,7 +234,7 @@ impl Site {
 
     /// Waits until `check` succeeds, without a step of the clock.
     pub(super) fn wait_until<T>(&self, what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
-        wait(what, TIMEOUT, || check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1))))
+        wait(what, self.timeout, || check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1))))
     }
 
     /// Runs the clock until `check` succeeds.
