@@ -52,7 +52,7 @@ services:
       context: .
       dockerfile: deploy/compose/Dockerfile
       args:
-        RUST_BASE: ${QUIRE_RUST_BASE:-rust:1.95.0-slim-bookworm}
+        RUST_BASE: ${QUIRE_RUST_BASE:-rust:1.100.1-slim-bookworm}
         BASE: ${QUIRE_BASE:-debian:12-slim}
     command: [router]
     environment:

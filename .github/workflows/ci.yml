@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     # The tests use Debian's packages, and need the privileges for network namespaces and mounts.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
@@ -35,7 +35,7 @@ jobs:
   doc:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v7
       - run: make doc

@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 180
     # The tests use Debian's packages, and need the privileges for network namespaces and mounts.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
@@ -32,7 +32,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     env:
       # A trial that would be skipped fails.

@@ -241,7 +241,8 @@ fn set_validity(params: &mut CertificateParams, now: Millis, days: i64) {
     let now_s = i64::try_from(now.0 / 1000).unwrap_or(0);
     let date = |days: i64| {
         let at = jiff::Timestamp::from_second(now_s.saturating_add(days * 86_400));
-        let date = at.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_zoned(jiff::tz::TimeZone::UTC).date();
+        let date =
+            at.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_zoned_datetime(jiff::tz::TimeZone::UTC).date();
         let part = |n: i8| u8::try_from(n).unwrap_or(1);
         rcgen::date_time_ymd(i32::from(date.year()), part(date.month()), part(date.day()))
     };

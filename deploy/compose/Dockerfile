@@ -2,7 +2,7 @@
 # `make demo`; for production, use the packages or the image of `make image`.
 #
 # Both bases are Debian 12, because the programs link its RocksDB. RUST_BASE has Cargo in its PATH.
-ARG RUST_BASE=rust:1.95.0-slim-bookworm
+ARG RUST_BASE=rust:1.100.1-slim-bookworm
 ARG BASE=debian:12-slim
 
 FROM ${RUST_BASE} AS build

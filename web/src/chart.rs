@@ -128,7 +128,7 @@ impl TimeAxis<'_> {
         let tick = |eighth: u64| {
             let at = Millis(self.from.0 + self.span() / 8 * eighth);
             let time = Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
-            let text = crate::date::axis_label(&time.to_zoned(self.zone.clone()), self.span());
+            let text = crate::date::axis_label(&time.to_zoned_datetime(self.zone.clone()), self.span());
             Some(ChartTick { at: self.x(at), text })
         };
         [1, 3, 5, 7].into_iter().filter_map(tick).collect()

@@ -4,7 +4,7 @@
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 const DAY: &str = "%-d %b %Y";
 const TIME: &str = "%-d %b %Y, %H:%M";
@@ -23,8 +23,8 @@ pub fn page_zone() -> TimeZone {
     PAGE_ZONE.try_with(TimeZone::clone).unwrap_or(TimeZone::UTC)
 }
 
-fn zoned(at: &str, zone: &TimeZone) -> Option<Zoned> {
-    Some(at.parse::<Timestamp>().ok()?.to_zoned(zone.clone()))
+fn zoned(at: &str, zone: &TimeZone) -> Option<ZonedDateTime> {
+    Some(at.parse::<Timestamp>().ok()?.to_zoned_datetime(zone.clone()))
 }
 
 /// `30 Nov 2026`.
@@ -74,7 +74,7 @@ pub fn days(first: Date, last: Date) -> String {
 }
 
 /// A label on a time axis that is `span_ms` long. It has only the parts of the date that differ between labels.
-pub(crate) fn axis_label(at: &Zoned, span_ms: u64) -> String {
+pub(crate) fn axis_label(at: &ZonedDateTime, span_ms: u64) -> String {
     const MINUTE_MS: u64 = 60_000;
     const DAY_MS: u64 = 86_400_000;
     match span_ms / DAY_MS {

@@ -44,10 +44,10 @@ fn backoff_ms(failures: i64) -> i64 {
 
 /// The first time after `now_ms` at which the local clock shows `hour`.
 fn next_digest_ms(now_ms: i64, hour: i64, zone: &TimeZone) -> Option<i64> {
-    let today = jiff::Timestamp::from_millisecond(now_ms).ok()?.to_zoned(zone.clone()).date();
+    let today = jiff::Timestamp::from_millisecond(now_ms).ok()?.to_zoned_datetime(zone.clone()).date();
     let time = jiff::civil::Time::new(i8::try_from(hour).ok()?, 0, 0, 0).ok()?;
     let after_days =
-        |days: i32| today.saturating_add(days.days()).to_datetime(time).to_zoned(zone.clone()).ok();
+        |days: i32| today.saturating_add(days.days()).to_datetime(time).to_zoned_datetime(zone.clone()).ok();
 
     (0..=1).filter_map(after_days).map(|at| at.timestamp().as_millisecond()).find(|at_ms| *at_ms > now_ms)
 }

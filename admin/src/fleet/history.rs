@@ -126,7 +126,7 @@ struct Boundary {
 fn boundaries(first: Date, step: jiff::Span, today: Date, zone: &TimeZone) -> Vec<Boundary> {
     let count = first.series(step).take_while(|date| *date <= today).count();
     let boundary = |first_day: Date| {
-        let start = first_day.to_zoned(zone.clone()).ok()?;
+        let start = first_day.to_zoned_datetime(zone.clone()).ok()?;
         Some(Boundary { first_day, at: Millis(uint(start.timestamp().as_millisecond())) })
     };
     first.series(step).take(count + 1).filter_map(boundary).collect()

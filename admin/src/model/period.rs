@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ToSpan as _, Zoned};
+use jiff::{Timestamp, ToSpan as _, ZonedDateTime};
 use quire_proto::id::Millis;
 use quire_proto::input::{DateInput, parse_date};
 
@@ -45,16 +45,16 @@ pub fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
 }
 
 pub(crate) fn midnight(day: Date, zone: &TimeZone) -> Millis {
-    day.to_zoned(zone.clone()).map_or(Millis(0), |midnight| millis(&midnight))
+    day.to_zoned_datetime(zone.clone()).map_or(Millis(0), |midnight| millis(&midnight))
 }
 
-fn millis(at: &Zoned) -> Millis {
+fn millis(at: &ZonedDateTime) -> Millis {
     Millis(u64::try_from(at.timestamp().as_millisecond()).unwrap_or(0))
 }
 
-pub fn local(at: Millis, zone: &TimeZone) -> Zoned {
+pub fn local(at: Millis, zone: &TimeZone) -> ZonedDateTime {
     let at = i64::try_from(at.0).ok().and_then(|at| Timestamp::from_millisecond(at).ok());
-    at.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
+    at.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
 /// The day whose midnight is nearest to `at`, which may be the midnight of another time zone.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quire_proto::store::FoundBy;
 use simple_dns::rdata::{A, PTR, RData, SRV};
-use simple_dns::{CLASS, Name, Packet, Question, ResourceRecord, TYPE};
+use simple_dns::{CLASS, Name, Packet, Question, ResourceRecord, TYPE, WritingOptions};
 
 use super::nearby::{Announcement, NearbyProtocol};
 
@@ -27,7 +27,11 @@ fn query() -> Vec<u8> {
     let question =
         |service| Question::new(Name::new_unchecked(service), TYPE::PTR.into(), CLASS::IN.into(), false);
     packet.questions.extend(PRINTER_SERVICES.map(question));
-    packet.build_bytes_vec_compressed().unwrap_or_default()
+    encode(&packet)
+}
+
+fn encode(packet: &Packet<'_>) -> Vec<u8> {
+    packet.build_bytes_vec_with(WritingOptions::new().mdns(true).compression(true)).unwrap_or_default()
 }
 
 const HEADER_BYTES: usize = 12;
@@ -138,7 +142,7 @@ pub(crate) fn sample(service: &str, ttl: u32) -> Vec<u8> {
         ),
         record(host(), RData::A(A { address: Ipv4Addr::new(10, 1, 2, 3).into() })),
     ]);
-    packet.build_bytes_vec_compressed().unwrap_or_default()
+    encode(&packet)
 }
 
 #[cfg(test)]
@@ -154,6 +158,15 @@ mod tests {
         assert_eq!(addresses(sample("_ipps._tcp.local", 0)), None);
         assert_eq!(addresses(sample("_ssh._tcp.local", 120)), None);
         assert_eq!(addresses(query()), None);
+    }
+
+    #[test]
+    fn query_asks_for_every_printer_service() {
+        let datagram = query();
+        let packet = Packet::parse_with(&datagram, simple_dns::ParsingOptions::new().mdns(true)).unwrap();
+
+        let asked: Vec<_> = packet.questions.iter().map(|question| question.qname.to_string()).collect();
+        assert_eq!(asked, PRINTER_SERVICES);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) const BILLING_ROUNDS: [&[&str]; 2] = [
 
 /// The time at which a day begins, in Unix milliseconds.
 pub(crate) fn midnight(day: &str, zone: &TimeZone) -> u64 {
-    let midnight = day.parse::<Date>().unwrap().to_zoned(zone.clone()).unwrap();
+    let midnight = day.parse::<Date>().unwrap().to_zoned_datetime(zone.clone()).unwrap();
     u64::try_from(midnight.timestamp().as_millisecond()).unwrap()
 }
 

@@ -68,7 +68,8 @@ impl Dealer {
         let host = unique_loopback();
         let port = free_udp_port(host)?;
         let addresses = (0..4).map(|_| SocketAddr::new(unique_loopback(), port)).collect();
-        let today = jiff::Timestamp::from_second(real_unix_seconds()?)?.to_zoned(jiff::tz::TimeZone::UTC);
+        let today =
+            jiff::Timestamp::from_second(real_unix_seconds()?)?.to_zoned_datetime(jiff::tz::TimeZone::UTC);
 
         let mut dealer = Dealer {
             cluster: TestCluster::empty(host, Ports::Free)?,

@@ -60,7 +60,7 @@ impl Site {
         let mut cluster = TestCluster::start(&["n1"])?;
         cluster.start_admin()?;
         // In a period's first days, the checks still cover the one before.
-        let day = (jiff::Zoned::now().day() + 13) % 28 + 1;
+        let day = (jiff::ZonedDateTime::now().day() + 13) % 28 + 1;
         cluster.quire_admin(&["customer", "add", "Acme"])?.ok()?;
         cluster.quire_admin(&["billing", "set", "Acme", "--day", &day.to_string()])?.ok()?;
         cluster.enroll_by(&["site", "add", SITE, "--customer", "Acme"])?;
@@ -112,7 +112,7 @@ impl Site {
 
     /// The first printer's usage, once it has `total` pages.
     fn usage_of_first(&self, total: u64) -> Result<Value> {
-        let yesterday = jiff::Zoned::now().date().yesterday()?.to_string();
+        let yesterday = jiff::ZonedDateTime::now().date().yesterday()?.to_string();
         wait("the pages at the Web Admin", TRANSITION_TIMEOUT, || {
             let lines = self.admin(&["usage", "--from", &yesterday])?;
             let line = lines.into_iter().find(|line| line["serial"] == SERIALS[0]).unwrap_or_default();

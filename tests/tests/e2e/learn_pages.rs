@@ -45,7 +45,7 @@ fn printer_with_total(
 
 /// Enrols the site with a billing day two weeks ago. In a period's first days, the checks still cover the one before.
 fn enroll_in_mid_period(cluster: &TestCluster) -> Result<()> {
-    let day = (jiff::Zoned::now().day() + 13) % 28 + 1;
+    let day = (jiff::ZonedDateTime::now().day() + 13) % 28 + 1;
     cluster.quire_admin(&["customer", "add", CUSTOMER])?.ok()?;
     cluster.quire_admin(&["billing", "set", CUSTOMER, "--day", &day.to_string()])?.ok()?;
 

@@ -16,8 +16,7 @@
 //! - It prints passwords in `Debug`.
 
 use aes::{Aes128, Aes192, Aes256};
-use cbc::cipher::{BlockDecryptMut, BlockEncryptMut, KeyIvInit, generic_array::GenericArray};
-use cfb_mode::cipher::AsyncStreamCipher;
+use cbc::cipher::{BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, Iv, Key, KeyInit, KeyIvInit};
 use des::Des;
 use hmac::{Hmac, Mac};
 use md5::{Digest, Md5};
@@ -216,10 +215,9 @@ impl LocalizedKeys {
         match cipher {
             PrivProtocol::Des => {
                 data.resize(data.len().next_multiple_of(8), 0);
-                let mut cbc =
-                    cbc::Encryptor::<Des>::new(GenericArray::from_slice(&key[..8]), &des_iv(key, params));
-                for block in data.chunks_exact_mut(8) {
-                    cbc.encrypt_block_mut(GenericArray::from_mut_slice(block));
+                let mut cbc: cbc::Encryptor<Des> = des_mode(key, params);
+                for block in data.as_chunks_mut::<8>().0 {
+                    cbc.encrypt_block(block.into());
                 }
             }
             PrivProtocol::Aes128 => aes_encrypt::<Aes128>(key, &aes_iv(boots, time, params), data),
@@ -240,10 +238,9 @@ impl LocalizedKeys {
                 if data.is_empty() || !data.len().is_multiple_of(8) {
                     return false;
                 }
-                let mut cbc =
-                    cbc::Decryptor::<Des>::new(GenericArray::from_slice(&key[..8]), &des_iv(key, params));
-                for block in data.chunks_exact_mut(8) {
-                    cbc.decrypt_block_mut(GenericArray::from_mut_slice(block));
+                let mut cbc: cbc::Decryptor<Des> = des_mode(key, params);
+                for block in data.as_chunks_mut::<8>().0 {
+                    cbc.decrypt_block(block.into());
                 }
             }
             PrivProtocol::Aes128 => aes_decrypt::<Aes128>(key, &aes_iv(boots, time, params), data),
@@ -259,7 +256,7 @@ fn hmac(protocol: AuthProtocol, key: &[u8], pieces: &[&[u8]]) -> [u8; 64] {
     let mut out = [0; 64];
     with_hash!(protocol, H => {
         // HMAC accepts a key of any length, so this never fails.
-        if let Ok(mut mac) = <Hmac<H> as Mac>::new_from_slice(key) {
+        if let Ok(mut mac) = Hmac::<H>::new_from_slice(key) {
             for piece in pieces {
                 mac.update(piece);
             }
@@ -270,13 +267,11 @@ fn hmac(protocol: AuthProtocol, key: &[u8], pieces: &[&[u8]]) -> [u8; 64] {
     out
 }
 
-/// RFC 3414 section 8.1.1.1: the last 8 octets of the key, XORed with the salt.
-fn des_iv(key: &[u8], salt: [u8; 8]) -> GenericArray<u8, cbc::cipher::consts::U8> {
-    let mut iv = salt;
-    for (octet, pre_iv) in iv.iter_mut().zip(&key[8..16]) {
-        *octet ^= pre_iv;
-    }
-    iv.into()
+/// RFC 3414 section 8.1.1.1: the first 8 octets are the key, and the last 8, XORed with the salt, are the IV.
+fn des_mode<M: KeyIvInit>(key: &[u8], salt: [u8; 8]) -> M {
+    let des_key = Key::<M>::from_fn(|index| key[index]);
+    let iv = Iv::<M>::from_fn(|index| key[8 + index] ^ salt[index]);
+    M::new(&des_key, &iv)
 }
 
 /// RFC 3826 section 3.1.2.1: boots, time, salt.
@@ -288,21 +283,13 @@ fn aes_iv(boots: u32, time: u32, salt: [u8; 8]) -> [u8; 16] {
     iv
 }
 
-fn aes_encrypt<C>(key: &[u8], iv: &[u8; 16], data: &mut [u8])
-where
-    cfb_mode::Encryptor<C>: KeyIvInit + AsyncStreamCipher,
-    C: cfb_mode::cipher::BlockEncryptMut + cfb_mode::cipher::BlockCipher,
-{
+fn aes_encrypt<C: BlockCipherEncrypt + KeyInit>(key: &[u8], iv: &[u8; 16], data: &mut [u8]) {
     if let Ok(cfb) = cfb_mode::Encryptor::<C>::new_from_slices(key, iv) {
         cfb.encrypt(data);
     }
 }
 
-fn aes_decrypt<C>(key: &[u8], iv: &[u8; 16], data: &mut [u8])
-where
-    cfb_mode::Decryptor<C>: KeyIvInit + AsyncStreamCipher,
-    C: cfb_mode::cipher::BlockEncryptMut + cfb_mode::cipher::BlockCipher,
-{
+fn aes_decrypt<C: BlockCipherEncrypt + KeyInit>(key: &[u8], iv: &[u8; 16], data: &mut [u8]) {
     if let Ok(cfb) = cfb_mode::Decryptor::<C>::new_from_slices(key, iv) {
         cfb.decrypt(data);
     }

@@ -103,7 +103,7 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     cluster.apply(&format!("[discovery]\nlocal = false\nport = {port}\n[http]\nports = []\nchromium = false\n[upstream]\ncheck_in = \"10s\"\n"))?;
 
     let file = cluster.scratch("fleet.xlsx");
-    let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
+    let today = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).date();
     write_workbook(&file, &(today - 40.days()).to_string())?;
 
     let password = secret_argument(&cluster, PASSWORD)?;

@@ -98,7 +98,8 @@ struct CountedSite {
 
 impl CountedSite {
     fn start(lab: &RoutedLab, faketime: &Path) -> Result<CountedSite> {
-        let today = jiff::Timestamp::from_second(real_unix_seconds()?)?.to_zoned(jiff::tz::TimeZone::UTC);
+        let today =
+            jiff::Timestamp::from_second(real_unix_seconds()?)?.to_zoned_datetime(jiff::tz::TimeZone::UTC);
         let friday = today.date().nth_weekday(1, jiff::civil::Weekday::Friday)?;
         let mut site = CountedSite {
             cluster: TestCluster::empty(unique_loopback(), Ports::From(7_480))?,
