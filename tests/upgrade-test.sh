@@ -22,7 +22,8 @@ build_release() {
 
     rm -rf "$work/source"
     mkdir -p "$work/source" "$old.partial"
-    git archive "$commit" | tar -x -C "$work/source"
+    # Without its own toolchain file, the old source is built with the Rust of this checkout.
+    git archive "$commit" | tar -x -C "$work/source" --exclude rust-toolchain.toml
     (cd "$work/source" && CARGO_TARGET_DIR=$work/build deploy/cargo.sh build --locked --bin quire --bin quire-admin)
 
     cp "$work/build/debug/quire" "$work/build/debug/quire-admin" "$old.partial"

@@ -109,7 +109,7 @@ fn pack(text: &str) -> Option<Bytes> {
     if codes.len() % 2 == 1 {
         codes.push(PADDING);
     }
-    Some(codes.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    Some(codes.as_chunks().0.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
 fn unpack(oids: &[u8]) -> String {

@@ -61,7 +61,7 @@ pub struct Programs {
 
 impl Programs {
     /// Uses `QUIRE_BIN_DIR` if it is set. Otherwise looks for `quire` beside the running program and in the
-    /// directories above it, because tests run from `target/debug/deps/`, and refuses outdated programs.
+    /// directories above it, because tests run from `target/debug/build/`, and refuses outdated programs.
     pub fn find() -> Result<Programs> {
         if let Some(dir) = std::env::var_os("QUIRE_BIN_DIR") {
             return Ok(Programs { dir: dir.into() });

@@ -41,9 +41,8 @@ pub(crate) fn ensure_current(dir: &Path) -> Result<()> {
 }
 
 fn find_problem(root: &Path, dir: &Path) -> Option<String> {
-    let mut dep_infos = files_in(&dir.join("deps"));
-    dep_infos.retain(|path| path.extension().is_some_and(|extension| extension == "d"));
-    if dep_infos.is_empty() {
+    let builds = dir.join("build");
+    if !builds.is_dir() {
         return None;
     }
 
@@ -52,7 +51,7 @@ fn find_problem(root: &Path, dir: &Path) -> Option<String> {
         let linked_at = modified(&path)?;
 
         let libraries = program.libraries.iter().chain(&SHARED_LIBRARIES);
-        let compiled = libraries.flat_map(|library| library_sources(&dep_infos, library));
+        let compiled = libraries.flat_map(|library| library_sources(&builds, library));
         // Each variant of the build has its own generated code, so the schema stands for it.
         let sources =
             compiled.filter(|source| !source.starts_with(dir)).chain(files_in(&root.join("proto/schema")));
@@ -64,13 +63,15 @@ fn find_problem(root: &Path, dir: &Path) -> Option<String> {
     })
 }
 
-/// The sources of a library's latest build.
-fn library_sources(dep_infos: &[PathBuf], library: &str) -> Vec<PathBuf> {
-    let built_at = |path: &Path| {
-        let hash = path.file_stem()?.to_str()?.strip_prefix(library)?.strip_prefix('-')?;
-        modified(&path.with_file_name(format!("lib{library}-{hash}.rlib")))
+/// The sources of a library's latest build. Cargo keeps each build in `PACKAGE/HASH/out`.
+fn library_sources(builds: &Path, library: &str) -> Vec<PathBuf> {
+    let dated_dep_info = |build: PathBuf| {
+        let hash = build.file_name()?.display();
+        let built_at = modified(&build.join(format!("out/lib{library}-{hash}.rlib")))?;
+        Some((built_at, build.join(format!("out/{library}-{hash}.d"))))
     };
-    let latest = dep_infos.iter().filter_map(|path| Some((built_at(path)?, path))).max();
+    let latest =
+        files_in(&builds.join(library.replace('_', "-"))).into_iter().filter_map(dated_dep_info).max();
     let rules = latest.and_then(|(_, path)| fs::read_to_string(path).ok()).unwrap_or_default();
 
     // Each source is the target of an empty rule.
@@ -96,6 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn sources_are_found_in_the_directory_of_this_cargo() {
+        let this = std::env::current_exe().unwrap();
+        let builds = this.ancestors().find(|dir| dir.ends_with("build")).unwrap();
+
+        assert!(library_sources(builds, "quire_proto").contains(&"proto/src/lib.rs".into()));
+    }
+
+    #[test]
     fn program_is_outdated_only_by_the_sources_that_it_links() {
         let root = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str, second: u64| {
@@ -109,11 +118,15 @@ mod tests {
         };
         let problem = || find_problem(root.path(), &root.path().join("debug"));
 
-        write("debug/deps/quire_snmp-1.d", "libquire_snmp-1.rlib: a\\ b.rs\n\na\\ b.rs:\n", 1);
-        write("debug/deps/libquire_snmp-1.rlib", "", 1);
+        write(
+            "debug/build/quire-snmp/1/out/quire_snmp-1.d",
+            "libquire_snmp-1.rlib: a\\ b.rs\n\na\\ b.rs:\n",
+            1,
+        );
+        write("debug/build/quire-snmp/1/out/libquire_snmp-1.rlib", "", 1);
         write("debug/quire", "", 2);
         write("debug/quire-admin", "", 2);
-        write("debug/deps/quire_snmp-2.d", "tests.rs:\n", 3);
+        write("debug/build/quire-snmp/2/out/quire_snmp-2.d", "tests.rs:\n", 3);
         write("tests.rs", "", 3);
         assert_eq!(problem(), None);
 

@@ -198,7 +198,6 @@ fn is_error(line: &str) -> bool {
 }
 
 /// Turns a program's result into its exit code, and prints an error as one line on stderr.
-#[must_use]
 pub fn exit_code_of(program: &str, result: Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -64,7 +64,7 @@ pub fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Vec<u8>> {
 fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     // Most of a row is unchanged, so whole chunks are compared first.
     const CHUNK_BYTES: usize = 32;
-    let chunks = one.chunks_exact(CHUNK_BYTES).zip(other.chunks_exact(CHUNK_BYTES));
+    let chunks = one.as_chunks::<CHUNK_BYTES>().0.iter().zip(other.as_chunks::<CHUNK_BYTES>().0);
     let matched = CHUNK_BYTES * chunks.take_while(|(one, other)| one == other).count();
 
     let rest = one[matched..].iter().zip(&other[matched..]);

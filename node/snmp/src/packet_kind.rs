@@ -42,7 +42,7 @@ impl KindCounters {
 
     /// Takes back a packet that the kernel has refused. The engine counts a packet before its batch is sent.
     pub(crate) fn remove(&self, kind: PacketKind) {
-        let _ = self.0[kind as usize].fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+        let _ = self.0[kind as usize].try_update(Relaxed, Relaxed, |count| count.checked_sub(1));
     }
 
     pub(crate) fn read(&self) -> PacketsByKind {

@@ -209,7 +209,7 @@ fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'st
 /// snapshot had replaced when the node last stopped, of incomplete snapshots, and of many deleted rows. Runs until
 /// aborted; the start does not wait for it.
 async fn run_db_cleanup(store: NodeDb, incoming: IncomingSnapshot) {
-    for round in 0_u64.. {
+    for round in 0_u64..=u64::MAX {
         let store = store.clone();
         let incoming = incoming.clone();
         if let Err(error) = run_blocking(move || clean_db_once(&store, &incoming, round == 0)).await {

@@ -137,7 +137,7 @@ impl ActiveSweep {
             (StageRole::Full, SweepPass::Single) => learning.retries(&self.stages, ip, None, None),
             (StageRole::Full, _) => {
                 let first = order.first_probe(ip).unwrap_or_else(|| order.lead(ip));
-                let spent = Some(first).filter(|_| usual.start != self.stages.full.start);
+                let spent = (usual.start != self.stages.full.start).then_some(first);
                 learning.retries(&self.stages, ip, limited(), spent)
             }
             (StageRole::Light, SweepPass::Light { seed }) => {

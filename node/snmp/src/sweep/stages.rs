@@ -417,7 +417,7 @@ impl StageTable {
 
     /// The stage of a round; `None` after the last one.
     pub(crate) fn round(&self, round: u8) -> Option<u16> {
-        Some(self.rounds.start? + u16::from(round)).filter(|_| u32::from(round) < self.rounds.packets)
+        (u32::from(round) < self.rounds.packets).then_some(self.rounds.start? + u16::from(round))
     }
 
     /// Whether a silent network may be spared the retries.

@@ -116,7 +116,7 @@ async fn login_over_system_tls_is_not_sent_if_the_certificate_changes_after_the_
         let (device, certificate) = new_acceptor();
         let (port, events) = start_printer("system", vec![device, new_acceptor().0]).await;
 
-        let (page, _) = load(port, Some(certificate).filter(|_| is_pinned)).await;
+        let (page, _) = load(port, is_pinned.then_some(certificate)).await;
 
         assert_eq!(page, Err(WebError::Garbled));
         assert_eq!(events.lock().join(" "), "rustls system system");

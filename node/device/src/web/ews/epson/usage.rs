@@ -45,7 +45,7 @@ pub(super) fn read(document: &Html, builder: &mut ReadingBuilder) {
     let has_parts = |list: &[(String, u64)]| list.len() > 1 && sum(list) == total;
     let is_confirmed = sizes.is_some()
         || functions.is_some()
-        || totals[1..].chunks_exact(2).any(has_parts)
+        || totals[1..].as_chunks::<2>().0.iter().any(|pair| has_parts(pair))
         || later.iter().any(|list| has_parts(&list.rows));
     if !is_confirmed {
         return;
@@ -149,7 +149,8 @@ impl Functions {
     /// A colour model has pairs of black and colour: copied, faxed (if it can fax), scanned, then two ways of printing.
     /// A black-only model has a pair only for scans, and so at most six rows.
     fn by_place(list: &[(String, u64)], printed: u64) -> Option<Functions> {
-        let pairs: Vec<Halves> = list.chunks_exact(2).map(|pair| [pair[0].1, pair[1].1]).collect();
+        let pairs: Vec<Halves> =
+            list.as_chunks().0.iter().map(|[first, second]| [first.1, second.1]).collect();
         let pair_sum = |index: usize| pairs.get(index).map(|[mono, color]| mono + color);
         let are_scans =
             |index: &usize| pair_sum(*index).is_some_and(|scans| scans > 0 && sum(list) - scans == printed);
@@ -197,7 +198,7 @@ impl SizeTable {
         let rows: Vec<(String, Vec<u64>)> =
             html::select_all(document, "table.values tr").into_iter().filter_map(parse).collect();
 
-        let halves = |values: &[u64]| add_halves(values.chunks_exact(2).map(|pair| [pair[0], pair[1]]));
+        let halves = |values: &[u64]| add_halves(values.as_chunks::<2>().0.iter().copied());
         let large: Vec<Halves> =
             rows.iter().filter(|(size, _)| size.contains("A3")).map(|(_, values)| halves(values)).collect();
         Some(SizeTable {
