@@ -8,7 +8,7 @@ endif
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-full storage-test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint doc fmt clean containers deny
+.PHONY: help demo check test test-full storage-test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint doc manual fmt clean containers deny
 
 # Cargo, with the settings of a release where --release is given.
 CARGO := deploy/cargo.sh
@@ -134,14 +134,19 @@ containers: image ## the cluster of docker-compose.yml in the foreground; Ctrl-C
 setup: ## install what `make test` needs, and let plain `cargo` link a compiled RocksDB
 	@deploy/setup.sh test
 
-lint: ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
+lint: ## formatting, shellcheck, ruff, mypy, dependency policy, the manual's links and clippy
 	@deploy/setup.sh lint
+	@deploy/setup.sh manual
 	tests/lint.sh
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 doc: ## the crates' documentation in target/doc; fails on a broken link in a comment
 	@deploy/setup.sh build
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --no-deps --document-private-items --locked
+
+manual: ## the manual as a book with a search, in target/manual; fails on a broken link
+	@deploy/setup.sh manual
+	@deploy/manual.sh
 
 fmt: ## format the sources
 	cargo fmt --all

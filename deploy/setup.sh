@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what one of the Makefile's targets needs:
 #
-#     setup.sh [--packages] build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
+#     setup.sh [--packages] build|dist|dist-test|lint|manual|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
 #
 # --packages installs only the system's packages, and needs no Rust.
 #
@@ -44,13 +44,14 @@ case "$target" in
     dist-test) wanted=("${build[@]}" "${dist[@]}" lintian ansible-core) ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
     lint) wanted=("${build[@]}") optional=("${lint[@]}") ;;
+    manual) wanted=(g++ python3-venv) ;;
     test) wanted=("${build[@]}") optional=("${test[@]}") ;;
     test-full) wanted=("${build[@]}") optional=("${dist[@]}" "${lint[@]}" "${test[@]}" "${full[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
     windows) wanted=("${build[@]}" "${windows[@]}") ;;
     windows-test) wanted=("${build[@]}" "${windows[@]}" "${windows_test[@]}") ;;
-    *) echo "usage: $0 [--packages] build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
+    *) echo "usage: $0 [--packages] build|dist|dist-test|lint|manual|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
 esac
 
 [ -n "$only_packages" ] || command -v cargo >/dev/null || {
@@ -58,22 +59,30 @@ esac
     exit 1
 }
 
-# Installs a Cargo subcommand, with further arguments for `cargo install`. Unoptimised, it compiles sooner and is fast enough.
-cargo_tool() {
-    cargo "$1" --version >/dev/null 2>&1 ||
-        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-            cargo install --locked --debug --jobs "$(deploy/jobs.sh --one-large)" "cargo-$1" "${@:2}"
+# Whether a program is installed. Cargo also finds its subcommands outside PATH.
+has_tool() {
+    case $1 in
+        cargo-*) cargo "${1#cargo-}" --version ;;
+        *) "$1" --version ;;
+    esac >/dev/null 2>&1
 }
 
-# usage: prebuilt_cargo_tool NAME VERSION ARGUMENT...
-# The same for a subcommand that conda-forge has. With micromamba it takes a second, where compiling takes minutes.
+# Installs a crate's program, with further arguments for `cargo install`. Unoptimised, it compiles sooner and is fast enough.
+cargo_tool() {
+    has_tool "$1" ||
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+            cargo install --locked --debug --jobs "$(deploy/jobs.sh --one-large)" "$@"
+}
+
+# usage: prebuilt_cargo_tool CRATE VERSION ARGUMENT...
+# The same for a program that conda-forge has. With micromamba it takes a second, where compiling takes minutes.
 prebuilt_cargo_tool() {
-    ! cargo "$1" --version >/dev/null 2>&1 || return 0
+    ! has_tool "$1" || return 0
     if command -v micromamba >/dev/null; then
         local work program
         work=$(mktemp -d)
-        program=$work/prefix/bin/cargo-$1
-        if micromamba create -y -q -p "$work/prefix" --override-channels -c conda-forge --no-deps "cargo-$1=$2" >&2 &&
+        program=$work/prefix/bin/$1
+        if micromamba create -y -q -p "$work/prefix" --override-channels -c conda-forge --no-deps "$1=$2" >&2 &&
             "$program" --version >/dev/null; then
             install -D -t "${CARGO_HOME:-$HOME/.cargo}/bin" "$program"
         fi
@@ -190,16 +199,22 @@ install_packages() {
 # The packages come first: the Cargo tools need a C compiler.
 install_packages
 [ -z "$only_packages" ] || exit 0
-deploy/find-rocksdb.sh
+[ "$target" = manual ] || deploy/find-rocksdb.sh
 case "$target" in
-    lint | test-full) prebuilt_cargo_tool deny 0.19.0 ;;
-    fuzz) cargo_tool fuzz ;;
+    lint | test-full) prebuilt_cargo_tool cargo-deny 0.19.0 ;;
+    fuzz) cargo_tool cargo-fuzz ;;
     windows | windows-test) windows_std ;;
 esac
 case "$target" in
-    test-full | dist-test) prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update ;;
+    test-full | dist-test) prebuilt_cargo_tool cargo-nextest 0.9.132 --no-default-features --features default-no-update ;;
+esac
+case "$target" in
+    manual | test-full)
+        prebuilt_cargo_tool mdbook 0.5.2 --no-default-features --features search
+        tests/python-setup.sh --manual
+        ;;
 esac
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
 case "$target" in
-    dist | dist-test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
+    dist | dist-test) cargo_tool cargo-deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
 esac

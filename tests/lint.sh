@@ -1,5 +1,5 @@
 #!/bin/bash
-# The checks that compile nothing: dependency policy, formatting, shellcheck, ruff and mypy.
+# The checks that compile nothing: dependency policy, formatting, shellcheck, ruff, mypy and the manual's links.
 #
 # A check whose tool is missing is skipped, and named. With QUIRE_REQUIRE_ALL=1 it fails.
 set -euo pipefail
@@ -24,3 +24,8 @@ if_installed shellcheck .ci/run deploy/dist/debian/post* deploy/dist/debian/*.pr
 tests/python-setup.sh
 if_installed target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
 if_installed target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
+
+# The manual needs both tools.
+if_installed mdbook --version
+if_installed target/lychee-venv/bin/lychee --version
+if command -v mdbook >/dev/null && [ -x target/lychee-venv/bin/lychee ]; then deploy/manual.sh; fi
