@@ -316,7 +316,6 @@ mod tests {
     use std::time::Duration;
 
     use axum::http::StatusCode;
-    use axum::response::IntoResponse as _;
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;

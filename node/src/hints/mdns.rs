@@ -172,8 +172,9 @@ mod tests {
     #[test]
     fn one_bad_record_does_not_drop_an_mdns_announcement() {
         let whole = sample("_ipp._tcp.local", 120);
-        let last_record = whole.windows(7).rposition(|label| label == b"\x06office").unwrap();
-        let (before, address) = whole.split_at(last_record);
+        // A pointer to the host's name, ten bytes of fields and the address.
+        let (before, address) = whole.split_at(whole.len() - 16);
+        assert_eq!((address[0], &address[12..]), (0xc0, &[10, 1, 2, 3][..]));
         let overlong_text: &[u8] = &[0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 9, 0, 2, 200, b'a'];
         let looping_name: &[u8] = &[0xc0, before.len() as u8, 0, 1, 0, 77, 0, 0, 0, 9, 0, 0];
 
