@@ -98,9 +98,14 @@ impl RangeEvidence {
 
     /// The likeliest cause for which the range as a whole may hide printers.
     pub(super) fn cause(&self, is_network_live: bool) -> Option<DoubtCause> {
+        // A refusal that the printers' own probes have met says more than the sweep's: it counts them.
+        let comes_first = |loss: &RangeSilence| {
+            loss.is_lost || matches!(loss.finding.cause, Cause::Refused | Cause::NoRoute)
+        };
+
         if self.is_unassigned {
             Some(DoubtCause::Unassigned)
-        } else if let Some(loss) = self.loss.clone().filter(|loss| loss.is_lost) {
+        } else if let Some(loss) = self.loss.clone().filter(comes_first) {
             Some(DoubtCause::Lost(loss))
         } else if let Some(report) = self.refusal(is_network_live) {
             Some(DoubtCause::Router(report))
