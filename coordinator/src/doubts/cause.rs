@@ -21,7 +21,7 @@ pub(super) enum DoubtCause {
     CutOff(Vec<String>),
     FailedPathCheck,
     /// Only nodes that hear no printer nearby have searched it.
-    NoWitness,
+    BlindSearch,
     /// The range has printers, but nothing in it answered the last sweep.
     SilentPrinters,
     /// No range of a searched network is live.
@@ -59,7 +59,7 @@ impl DoubtCause {
             Self::Router(_) => DoubtReason::Refused,
             Self::CutOff(_)
             | Self::FailedPathCheck
-            | Self::NoWitness
+            | Self::BlindSearch
             | Self::SilentPrinters
             | Self::SilentNetwork => DoubtReason::Unconfirmed,
             Self::RejectedLogin(_) | Self::NoCredentials | Self::OutsideScopes => {
@@ -145,7 +145,7 @@ impl DoubtCause {
                     "Two places use this network: at {addresses}, another printer answers {nodes} than the other nodes."
                 )
             }
-            Self::NoWitness => {
+            Self::BlindSearch => {
                 "Only nodes that get no answer from the printers nearby have searched it so far.".to_owned()
             }
             Self::Lost(loss) => loss.evidence(network),
@@ -187,7 +187,7 @@ impl DoubtCause {
             Self::TwoPlaces(_) => {
                 "Give the nodes of each place a zone of their own, and list the network once for each zone."
             }
-            Self::NoWitness => {
+            Self::BlindSearch => {
                 "A node that gets answers there repeats the search. If it is away, start it, or allow SNMP from the others."
             }
             Self::Lost(loss) => loss.remedy(),

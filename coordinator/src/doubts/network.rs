@@ -106,7 +106,8 @@ impl DoubtInputs<'_> {
                     .for_each(|doubt| add_about_devices(&mut doubts, doubt, network));
             }
             if by_cause.is_empty() {
-                by_cause.extend(self.unwitnessed(row).map(|prefix| (DoubtCause::NoWitness, vec![prefix])));
+                by_cause
+                    .extend(self.awaiting_repeat(row).map(|prefix| (DoubtCause::BlindSearch, vec![prefix])));
             }
 
             for (cause, prefixes) in by_cause {
@@ -186,7 +187,7 @@ impl DoubtInputs<'_> {
     }
 
     /// The prefix of a silent unit that awaits a search by a node that gets answers nearby.
-    fn unwitnessed(&self, row: &UnitRow) -> Option<IpNet> {
+    fn awaiting_repeat(&self, row: &UnitRow) -> Option<IpNet> {
         let unit = UnitView::of(row)?;
         let evidence = self.evidence.around(unit);
         if !evidence.has_difference()
@@ -198,7 +199,7 @@ impl DoubtInputs<'_> {
 
         let is_shown = |prefix: &IpNet| !self.hide.touches(*prefix) && !self.marks.all.covers(*prefix);
         let turns = UnitTurns { unit, nodes: &self.searchers.of(row), evidence: &evidence };
-        Some(unit.prefix).filter(|prefix| is_shown(prefix) && turns.lacks_witness())
+        Some(unit.prefix).filter(|prefix| is_shown(prefix) && turns.has_only_blind_searches())
     }
 
     /// No firewall rule would let the nodes of one place reach the other's printers, so this replaces the doubts about readers.

@@ -4,7 +4,7 @@
 //! the nodes differ, they do so at once. Elsewhere they send a small sample, and take slow turns.
 //!
 //! - This file chooses the node of each range's sweep, and `shares` does so for the ranges of a block.
-//! - `witness` finds the searches whose silence proves nothing, and the node that repeats them.
+//! - `blind` finds the searches whose silence proves nothing, and the node that repeats them.
 //! - `ranges` and `blocks` have the surveys that a node owes, as a list of rules for each kind of unit.
 //! - `between_sweeps` adds slow probes at changing hours, for both kinds.
 //! - `reason` names each rule, for `quire plan --explain`.
@@ -12,11 +12,11 @@
 //! All of this follows from committed rows, so nothing is negotiated, and no grant changes.
 
 mod between_sweeps;
+mod blind;
 mod blocks;
 mod ranges;
 mod reason;
 mod shares;
-mod witness;
 
 use quire_proto::id::{Millis, NodeId, rendezvous_weight};
 

@@ -67,8 +67,8 @@ fn exit_as_duplicate(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
             && rank(other) > rank(machine)
     };
 
-    let has_witness = view.tables(machine).members.len() > 1;
-    let is_duplicate = has_witness && (0..MACHINES).any(is_preferred_twin);
+    let has_other_members = view.tables(machine).members.len() > 1;
+    let is_duplicate = has_other_members && (0..MACHINES).any(is_preferred_twin);
     if view.rules != ModelRules::Current {
         return is_duplicate.then_some(ModelStep::ExitAsDuplicate(machine));
     }

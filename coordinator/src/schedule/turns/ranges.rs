@@ -112,9 +112,9 @@ impl RangeRules<'_> {
         has_first_pass && !self.sweep.finished && self.turns.unit.is_in_large_network()
     }
 
-    /// The rules of `witness`. They do not wait for the sweep's end, because a blind node's search may be stalled.
+    /// The rules of `blind`. They do not wait for the sweep's end, because a blind node's search may be stalled.
     fn repeat(&self) -> Option<DueSurvey> {
-        (self.turns.witness() == Some(self.me)).then(|| self.search(SearchReason::NoWitness))
+        (self.turns.repeating_node() == Some(self.me)).then(|| self.search(SearchReason::UnreliableSilence))
     }
 
     /// A new firewall rule has stopped n1 in the middle of the range. n2 tries its own path, while n1 keeps retrying.
@@ -125,7 +125,7 @@ impl RangeRules<'_> {
         }
 
         let searches = self.turns.nodes.iter().filter(|node| self.has_searched_in_sweep(node.id)).count();
-        (searches <= 1 && self.is_next()).then(|| self.search(SearchReason::NoWitness))
+        (searches <= 1 && self.is_next()).then(|| self.search(SearchReason::UnreliableSilence))
     }
 
     /// A known printer answers n1, and not n2. So an unknown one may answer only n2.

@@ -7,7 +7,7 @@ pub enum SearchReason {
     BetterPlaced,
     Turn,
     Answered,
-    NoWitness,
+    UnreliableSilence,
     NodesDiffer,
     Requested,
     Scheduled,
@@ -37,7 +37,7 @@ impl SearchReason {
             ),
             Self::Turn => ("turn", "it is its turn"),
             Self::Answered => ("answered", "devices there have answered it"),
-            Self::NoWitness => (
+            Self::UnreliableSilence => (
                 "no-witness",
                 "the nodes that have searched there have lost their path, or get no answer from printers nearby",
             ),

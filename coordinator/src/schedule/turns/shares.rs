@@ -3,7 +3,7 @@
 //! A hash gives each range to one of the well-placed nodes. All nodes therefore have equally likely steps, and equal shares of
 //! the rate follow about the order that one node would. Each also probes a part of every /16, which shows where they differ.
 //!
-//! Where `witness` finds that a range's silence proves nothing, that range alone is *reopened* for a better node.
+//! Where `blind` finds that a range's silence proves nothing, that range alone is *reopened* for a better node.
 
 use quire_proto::id::{NodeId, rendezvous_weight};
 use quire_proto::store::SweepDivision;
@@ -98,7 +98,8 @@ impl UnitTurns<'_> {
     }
 
     fn candidates(&self, division: SweepDivision, history: &RangeHistory) -> Candidates {
-        let repeat = |nodes, is_reopened| Candidates { nodes, reason: SearchReason::NoWitness, is_reopened };
+        let repeat =
+            |nodes, is_reopened| Candidates { nodes, reason: SearchReason::UnreliableSilence, is_reopened };
 
         let mut searches = Vec::from_iter(history.finishers.iter().map(|node| vec![*node]));
         let present = match self.repeaters(&searches, true) {
@@ -131,7 +132,7 @@ impl UnitTurns<'_> {
         if searches.is_empty() || self.node(self.unit.row.node).is_none() {
             Vec::new()
         } else if !self.stays_with_owner() {
-            self.witnesses(searches, searches, is_final)
+            self.repeat_candidates(searches, searches, is_final)
         } else if searches.contains(&owner) {
             Vec::new()
         } else {

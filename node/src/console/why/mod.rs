@@ -365,11 +365,12 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
 
     let names_router =
         matches!(cause, SilenceCause::Rejected | SilenceCause::NoRoute | SilenceCause::AbsentOrUnreachable);
-    let witness = result.evidence.nodes.iter().find(|node| names_router && node.cause(range) == Some(cause));
+    let reporting_node =
+        result.evidence.nodes.iter().find(|node| names_router && node.cause(range) == Some(cause));
     AddressAnswer {
         cause: Some(cause.word()),
         what: cause.what().to_owned(),
-        reason: witness.map(|node| node.describe()),
+        reason: reporting_node.map(|node| node.describe()),
         remedy: cause.remedy().to_owned(),
         ..answer
     }

@@ -88,7 +88,7 @@ async fn check_late_ranges(
         let ip = answered.find(|ip| world.site.is_late(*ip) && is_missing(&known, ip))?;
         Some(format!("printer {ip} has answered, but is not listed"))
     };
-    let unwitnessed = || {
+    let missed_by_sweep = || {
         let known = listed(first);
         let is_due = |(ip, readers): &(&Ipv4Addr, &PossibleReaders)| {
             let is_nearby = |other: &&Ipv4Addr| other.octets()[..2] == ip.octets()[..2];
@@ -96,11 +96,13 @@ async fn check_late_ranges(
             let hearing = Vec::from_iter(nearby.flatten());
 
             // A node's own link does not show that its router lets it in.
-            let has_witness = hearing.iter().any(|(_, hops)| **hops > 0);
-            has_witness && hearing.iter().all(|(node, _)| readers.contains_key(node))
+            let is_heard_through_router = hearing.iter().any(|(_, hops)| **hops > 0);
+            is_heard_through_router && hearing.iter().all(|(node, _)| readers.contains_key(node))
         };
         let (ip, readers) = printers.iter().filter(|(ip, _)| is_missing(&known, ip)).find(is_due)?;
-        Some(format!("printer {ip} is not found, although every witness reaches it: {readers:?}"))
+        Some(format!(
+            "printer {ip} is not found, although it answers all nodes that hear printers nearby: {readers:?}"
+        ))
     };
     let beside_known = || {
         let known = listed(first);
@@ -117,7 +119,7 @@ async fn check_late_ranges(
     if let Some(problem) = dropped_answer() {
         return Some(problem);
     }
-    if let Some(problem) = lasting_problem(MAX_SWEEP_SECONDS, unwitnessed).await {
+    if let Some(problem) = lasting_problem(MAX_SWEEP_SECONDS, missed_by_sweep).await {
         return Some(problem);
     }
 

@@ -70,7 +70,7 @@ fn ranges_beside_one_that_admits_one_node_are_searched_by_it_although_all_hear_a
 }
 
 #[test]
-fn late_firewall_rule_reopens_the_silent_ranges_and_they_are_a_doubt_while_the_witness_is_away() {
+fn late_firewall_rule_reopens_the_silent_ranges_and_they_are_a_doubt_while_the_admitted_node_is_away() {
     let mut site = SearchSite::new(IN_ROWS, VERSION_17);
     site.add_range(0, 0, None);
     site.settle();

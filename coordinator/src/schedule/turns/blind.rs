@@ -1,4 +1,4 @@
-//! Silence needs a witness: it proves nothing if its node gets no answer from the known printers nearby.
+//! Repeats of the searches of blind nodes. Silence proves nothing if its node gets no answer from the known printers nearby.
 //!
 //! The reach probes keep that evidence current. So a firewall rule that arrives after a search reopens it too.
 
@@ -37,7 +37,7 @@ impl UnitTurns<'_> {
     }
 
     /// Whether each of these searches had a blind node, although some node hears printers nearby.
-    fn are_unwitnessed(&self, searches: &[Vec<u64>]) -> bool {
+    fn are_blind_searches(&self, searches: &[Vec<u64>]) -> bool {
         let is_heard = |pattern: &ReachPattern| {
             pattern.reach.hearing.iter().any(|id| self.node(*id).is_none_or(|node| pattern.vouches_for(node)))
         };
@@ -48,11 +48,11 @@ impl UnitTurns<'_> {
     }
 
     /// Whether only blind nodes have searched the unit, or a range of it, in its latest sweep.
-    pub fn lacks_witness(&self) -> bool {
+    pub fn has_only_blind_searches(&self) -> bool {
         let row = self.unit.row;
         let divided = self.unit.as_block().and_then(BlockLog::division).and_then(|_| Block::of(row));
         let Some(block) = divided else {
-            return self.are_unwitnessed(&self.searches_since(search_log::began_at_ms(row)));
+            return self.are_blind_searches(&self.searches_since(search_log::began_at_ms(row)));
         };
 
         let log = search_log::of(row);
@@ -61,18 +61,23 @@ impl UnitTurns<'_> {
             && block.rowless().iter().any(|octet| {
                 let finished = search_log::finishers(log, octet).map(|node| vec![node]);
                 let present = Vec::from_iter(search_log::probers(log, octet));
-                self.are_unwitnessed(&Vec::from_iter(finished.chain([present])))
+                self.are_blind_searches(&Vec::from_iter(finished.chain([present])))
             })
     }
 
     /// The working nodes of which one should repeat a range, if possible none in a branch. `latest` are its searches in this
     /// sweep, and `valid` all that still count.
-    pub(super) fn witnesses(&self, latest: &[Vec<u64>], valid: &[Vec<u64>], is_finished: bool) -> Vec<u64> {
+    pub(super) fn repeat_candidates(
+        &self,
+        latest: &[Vec<u64>],
+        valid: &[Vec<u64>],
+        is_finished: bool,
+    ) -> Vec<u64> {
         let is_closed_to_all = |pattern: &&ReachPattern| {
             valid.iter().all(|nodes| nodes.iter().any(|node| pattern.reach.silent.contains(node)))
         };
 
-        let patterns = if self.are_unwitnessed(latest) {
+        let patterns = if self.are_blind_searches(latest) {
             // A firewall passes only SNMP, and only from n1. n2 has swept this range, and n1 has found printers in the next.
             Vec::from_iter(self.nearby().iter())
         } else if is_finished && !valid.is_empty() {
@@ -90,7 +95,7 @@ impl UnitTurns<'_> {
     }
 
     /// The one node that is to repeat the search of a range with a row now. They alternate, because a repeat counts as a turn.
-    pub(super) fn witness(&self) -> Option<u64> {
+    pub(super) fn repeating_node(&self) -> Option<u64> {
         let row = self.unit.row;
         let sweep = search_log::current_sweep(row).filter(|_| self.nearby().has_difference())?;
 
@@ -98,7 +103,8 @@ impl UnitTurns<'_> {
         let valid_since_ms =
             began_at_ms.saturating_sub(SEARCH_VALID_MS).max(row.asked_at_ms).min(began_at_ms);
         let latest = self.searches_since(began_at_ms);
-        let witnesses = self.witnesses(&latest, &self.searches_since(valid_since_ms), sweep.finished);
-        witnesses.into_iter().min_by_key(|node| (self.searched_at_ms(*node), self.weight(*node)))
+        let candidates =
+            self.repeat_candidates(&latest, &self.searches_since(valid_since_ms), sweep.finished);
+        candidates.into_iter().min_by_key(|node| (self.searched_at_ms(*node), self.weight(*node)))
     }
 }
