@@ -261,9 +261,9 @@ async fn billing_checks_list_anomalies_until_they_are_fixed_or_accepted() {
 
     let now = at("2024-01-04");
     add_site(&world.store, "annex", now).await.unwrap();
-    let twin =
+    let same_serial =
         NewManualDevice { site: "annex".to_owned(), serial: "Fine".to_owned(), ..NewManualDevice::default() };
-    add_manual_device(&world.store, &twin, now).await.unwrap();
+    add_manual_device(&world.store, &same_serial, now).await.unwrap();
 
     let open = async || -> Vec<String> {
         let found = billing_checks(&world.store, None, None, now).await.unwrap().into_iter();

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn process_is_refused_beside_its_twin_or_with_an_older_directory() {
+    fn process_is_refused_beside_its_duplicate_or_with_an_older_directory() {
         let seen = Seen { boot: 3, session: "old".into(), term: 5, acked: 90 };
         let verdict = |connected: Option<&Bytes>, boot, term, last| {
             let request =

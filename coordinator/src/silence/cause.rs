@@ -52,7 +52,7 @@ impl CauseKind {
     }
 }
 
-/// Whether the cause may be a fault. Most of these have a harmless twin, such as deep sleep.
+/// Whether the cause may be a fault. Most of these can also have a harmless reason, such as deep sleep.
 pub(super) fn looks_like_fault(cause: Cause) -> bool {
     is_certain_fault(cause)
         || matches!(

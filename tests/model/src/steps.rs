@@ -61,14 +61,14 @@ pub(crate) fn possible_steps<'v>(view: &'v SiteView<'_>) -> impl Iterator<Item =
 fn exit_as_duplicate(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
     let own = view.site.machines[machine].running()?;
     let rank = |machine: usize| (view.tables(machine).index(), machine != CLONE);
-    let is_preferred_twin = |other: usize| {
+    let is_preferred_duplicate = |other: usize| {
         view.site.machines[other].running().is_some_and(|disk| disk.join == own.join)
             && view.site.reaches(machine, other)
             && rank(other) > rank(machine)
     };
 
     let has_other_members = view.tables(machine).members.len() > 1;
-    let is_duplicate = has_other_members && (0..MACHINES).any(is_preferred_twin);
+    let is_duplicate = has_other_members && (0..MACHINES).any(is_preferred_duplicate);
     if view.rules != ModelRules::Current {
         return is_duplicate.then_some(ModelStep::ExitAsDuplicate(machine));
     }

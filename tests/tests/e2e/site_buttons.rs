@@ -104,7 +104,7 @@ fn operator_can_do_every_site_action_from_the_web_admins_pages() -> Result<()> {
     let first = printer(port, 5, 1, "KX7730291", 812)?;
     let dead = printer(port, 6, 2, "KX5518842", 30)?;
     // One MAC address with two serial numbers needs the operator's review.
-    let _twins = [printer(port, 7, 3, "KX9046117", 40)?, printer(port, 8, 3, "KX2860435", 50)?];
+    let _same_mac = [printer(port, 7, 3, "KX9046117", 40)?, printer(port, 8, 3, "KX2860435", 50)?];
 
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;

@@ -271,13 +271,13 @@ fn press_is_billed_by_its_controllers_counters_if_the_engine_reports_no_total() 
 
 #[test]
 fn devices_that_only_share_a_serial_with_a_print_engine_stay_separate() {
-    let twin = TestAgent { model: ENGINE.model, ..CONTROLLER };
+    let same_model = TestAgent { model: ENGINE.model, ..CONTROLLER };
     let longer_name = TestAgent { model: "AccurioPrint C4065P", start: 5_000, ..CONTROLLER };
     let other_press = TestAgent { model: "AccurioPress C3080 IC-605", ..CONTROLLER };
     let other_maker = TestAgent { vendor: "Canon", model: "imagePASS-P2", ..CONTROLLER };
     let ahead = TestAgent { start: 900_000, ..CONTROLLER };
 
-    for other in [twin, longer_name, other_press, other_maker, ahead] {
+    for other in [same_model, longer_name, other_press, other_maker, ahead] {
         for order in orders(&[ENGINE, other]) {
             let site = site(&[(order[0], 0), (order[1], 0), (order[0], 1), (order[1], 1)]);
             let mut pages: Vec<u64> = site.state.devices().iter().map(|row| used(&row.meters)).collect();

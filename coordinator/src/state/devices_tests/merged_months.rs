@@ -93,10 +93,10 @@ fn merge_of_two_printers_that_worked_side_by_side_keeps_each_months_pages() {
 
 #[test]
 fn pages_that_two_ids_of_one_counter_showed_count_once_while_they_are_merged() {
-    let twin = TestAgent { start: OLD.start, per_hour: OLD.per_hour, ..OTHER };
+    let same_counter = TestAgent { start: OLD.start, per_hour: OLD.per_hour, ..OTHER };
     let mut site = AgentSite::at_version(VERSION_14);
     read(&mut site, &[OLD], 0..40);
-    read(&mut site, &[OLD, twin], 40..62);
+    read(&mut site, &[OLD, same_counter], 40..62);
     let apart = sums(&site);
 
     let number = merge(&mut site);
