@@ -5,6 +5,7 @@ use quire_proto::store::heard::Stall;
 use quire_proto::store::member::VotePreference;
 use quire_proto::store::{Claim, DeviceRow, Enroll, Heard, Link, ServiceRow, UnitRow};
 
+mod clock_step;
 mod steady;
 
 use super::RouteVerdict::{Fails, Works};
