@@ -167,13 +167,13 @@ pub(super) fn remember(absences: &mut Vec<Absence>, time_ms: Range<u64>, causes:
     let duration_ms = time_ms.end.saturating_sub(time_ms.start);
     let absence = Absence { from_minute: minutes(time_ms.start), minutes: minutes(duration_ms), causes };
 
-    let has_twin = has_any(
+    let may_be_harmless = has_any(
         &absence,
         &[Cause::IgnoresSnmp, Cause::SnmpOff, Cause::NoRoute, Cause::Dropped, Cause::CutOff],
     );
     let is_telling = match AbsenceKind::of(&absence) {
         AbsenceKind::Mended => duration_ms > MAX_NIGHT_MS,
-        _ => duration_ms >= MIN_ABSENCE_MS || has_twin,
+        _ => duration_ms >= MIN_ABSENCE_MS || may_be_harmless,
     };
     if !is_telling {
         return;
