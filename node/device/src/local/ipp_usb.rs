@@ -96,7 +96,10 @@ fn find_owner(printers: &[Candidate], port: u16, answer: &Reading) -> Option<usi
 async fn read_port(port: u16) -> Option<Reading> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let access = HttpAccess { ip, ports: vec![port], login: None, pin: None };
-    let bytes = HttpSession::new(access, port).ok()?.get_printer_attributes("/ipp/print").await.ok()?;
+    let mut session = HttpSession::new(access, port).ok()?;
+    session.set_usb(true);
+
+    let bytes = session.get_printer_attributes("/ipp/print").await.ok()?;
     let mut from_ipp = ipp::read(&bytes, &format!("ipp-usb:{port}/ipp/print"))?;
     from_ipp.via = vec![Via::Ipp, Via::Usb];
 
@@ -106,8 +109,12 @@ async fn read_port(port: u16) -> Option<Reading> {
         reading.counters = Counters::default();
     }
     if has_gaps(&reading) {
-        let options =
-            WebReadOptions { ports: vec![port], try_all_families: true, ..WebReadOptions::default() };
+        let options = WebReadOptions {
+            ports: vec![port],
+            is_usb: true,
+            try_all_families: true,
+            ..WebReadOptions::default()
+        };
         reading = web::fill_gaps(reading, ip, &options).await.0;
     }
 

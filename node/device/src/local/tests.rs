@@ -216,9 +216,14 @@ impl UsbMachine {
         let answer = printer_answer(serial, total);
         let port = crate::web::http::tests::serve(move |_| answer.clone().into_response()).await;
         for serial in claimants {
-            let name = format!("ipp-usb/03f0-0c2a-{serial}-HP-OfficeJet-Pro-8730.state");
-            write(&self.0.path().join(name), &format!("[device]\nhttp-port = {port}\n"));
+            self.record_port(serial, port);
         }
+    }
+
+    /// Writes the state file of the printer with this serial string.
+    fn record_port(&self, serial: &str, port: u16) {
+        let name = format!("ipp-usb/03f0-0c2a-{serial}-HP-OfficeJet-Pro-8730.state");
+        write(&self.0.path().join(name), &format!("[device]\nhttp-port = {port}\n"));
     }
 
     async fn totals(&self) -> Vec<Option<u64>> {
@@ -277,6 +282,34 @@ async fn usb_printers_keep_their_own_meters_whatever_their_serial_strings() {
     }
 
     assert_eq!(machine.totals().await, [Some(1), Some(2), Some(3)]);
+}
+
+#[tokio::test]
+async fn web_counter_arrives_although_ipp_usb_redirects_other_host_names() {
+    use axum::http::{StatusCode, header};
+    use axum::response::IntoResponse as _;
+
+    const USAGE: &str = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>3120</TotalImpressions>\
+                         </PrinterSubunit></ProductUsageDyn>";
+    // A negative count is none.
+    let answer = printer_answer("VCF9192281", -1);
+    let port = crate::web::http::tests::serve(move |request| {
+        let is_localhost = request.headers()[header::HOST].to_str().unwrap().starts_with("localhost:");
+        match request.uri().path() {
+            "/ipp/print" => answer.clone().into_response(),
+            _ if !is_localhost => {
+                (StatusCode::FOUND, [(header::LOCATION, "http://localhost/")]).into_response()
+            }
+            "/DevMgmt/ProductUsageDyn.xml" => USAGE.into_response(),
+            _ => StatusCode::NOT_FOUND.into_response(),
+        }
+    })
+    .await;
+
+    let machine = UsbMachine::new();
+    machine.plug("1-1", "VCF9192281", UsbMachine::IPP_OVER_USB);
+    machine.record_port("VCF9192281", port);
+    assert_eq!(machine.totals().await, [Some(3120)]);
 }
 
 /// A Get-Printer-Attributes response of a printer with one cartridge, encoded as in RFC 8010.

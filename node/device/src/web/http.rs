@@ -8,7 +8,8 @@
 //! permitted port), and the only requests are GET, IPP's Get-Printer-Attributes, and those of `exchange`. A login is offered once.
 //! Scripts and the browser use this client, too; there is no second one. `upgrade` moves the login to TLS, and `tls`
 //! describes how it is protected there. `repeat` sends a dropped request again, and `client` sets up the HTTP library and
-//! interprets its errors. `handshake` decides when a device gets the system's TLS library (`system_tls`).
+//! interprets its errors. `handshake` decides when a device gets the system's TLS library (`system_tls`). `localhost` has
+//! the host name of a printer on USB.
 
 mod charset;
 mod client;
@@ -17,6 +18,7 @@ mod exchange;
 pub(crate) mod fuzz;
 mod handshake;
 mod hello;
+mod localhost;
 mod ports;
 mod repeat;
 mod system_tls;
@@ -191,6 +193,8 @@ pub struct HttpSession {
     unanswered: Option<Unanswered>,
     new_cert: tls::NewCertSlot,
     start_port: u16,
+    /// The device is behind ipp-usb.
+    is_usb: bool,
     origin: Option<Origin>,
     cookies: Vec<(String, String)>,
     login: LoginState,
@@ -239,6 +243,7 @@ impl HttpSession {
             unanswered: None,
             new_cert,
             start_port: port,
+            is_usb: false,
             origin: None,
             cookies: Vec::new(),
             login: LoginState::Untried,
@@ -423,7 +428,8 @@ impl HttpSession {
             }
 
             let location = response.headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
-            url = resolve_redirect(&self.access, &url, location.ok_or(WebError::Garbled)?)?;
+            let target = self.redirect_target(location.ok_or(WebError::Garbled)?);
+            url = resolve_redirect(&self.access, &url, &target)?;
         }
 
         Err(WebError::LimitExceeded)
@@ -548,13 +554,16 @@ impl HttpSession {
         authorization: Option<String>,
     ) -> Result<reqwest::Request, WebError> {
         let mut builder = self.client.request(request.method.clone(), url.clone());
+        if let Some(host) = self.host_header() {
+            builder = builder.header(header::HOST, host);
+        }
         if !self.cookies.is_empty() {
             let cookies: Vec<String> =
                 self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
             builder = builder.header(header::COOKIE, cookies.join("; ").into_bytes());
         }
         if let Some(referer) = request.referer.and_then(|path| url.join(path).ok()) {
-            builder = builder.header(header::REFERER, referer.as_str());
+            builder = builder.header(header::REFERER, self.referer_header(&referer));
         }
         if let Some(authorization) = authorization {
             // As bytes, because Digest has the user's name in clear, and a text must be ASCII.

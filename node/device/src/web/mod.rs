@@ -58,6 +58,8 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct WebReadOptions {
     /// The ports of the web server, in the order in which they are tried. If empty, no pages are requested.
     pub ports: Vec<u16>,
+    /// The device is behind ipp-usb, and must be named `localhost`.
+    pub is_usb: bool,
     /// Whether to send IPP requests.
     pub ipp: bool,
     /// Try every page family if the brand is unknown.
@@ -343,6 +345,7 @@ fn open_session(
     let access = HttpAccess { ip, ports: ports.to_vec(), login: options.login.clone(), pin: options.pin };
     let mut session = HttpSession::new(access, port)?;
 
+    session.set_usb(options.is_usb);
     session.set_pacer(options.pacer.clone());
     session.set_observer(options.observer.clone());
     session.set_log(options.log.clone().unwrap_or_default());

@@ -46,6 +46,25 @@ fn redirect(to: String) -> Response {
 }
 
 #[tokio::test]
+async fn printer_on_usb_is_named_localhost_and_its_redirects_stay_on_its_port() {
+    let port = serve(|request| {
+        let text = |name: &str| request.headers().get(name).map_or("", |value| value.to_str().unwrap());
+        match request.uri().path() {
+            "/own" => redirect("http://localhost/page".into()),
+            "/other" => redirect("http://printer.invalid/page".into()),
+            _ => format!("{} {}", text("host"), text("referer")).into_response(),
+        }
+    })
+    .await;
+    let mut session = new_session(&[port]);
+    session.set_usb(true);
+
+    let page = session.get("/own", Some("/start")).await.unwrap();
+    assert_eq!(page.text, format!("localhost:{port} http://localhost:{port}/start"));
+    assert_eq!(session.get("/other", None).await.unwrap_err(), WebError::OffDevice);
+}
+
+#[tokio::test]
 async fn redirect_to_another_host_port_or_scheme_is_refused() {
     let inside = serve(|_| "inside".into_response()).await;
     let hits = Arc::new(AtomicUsize::new(0));
