@@ -92,4 +92,5 @@ pub const VERSION_17: u32 = 17;
 /// Adds the audit rows of the jobs `try`, `record`, `diagnose` and `log`, and the first three in `[remote] deny`.
 /// Adds quick probes, a loss's unexamined printers, and extra reads after a fault. A closure keeps the absences before it.
 /// Adds `monthly_mail` of `[[recipient]]`, and `MonthlyMailResult`.
+/// Adds the identity rule for the serial numbers of a printer on a cable (`Observation::other_serials`).
 pub const VERSION_18: u32 = 18;

@@ -15,6 +15,7 @@ use crate::store::rows::address_key;
 use quire_proto::address::Mac;
 use quire_proto::id::DeviceId;
 use quire_proto::reading::Facts;
+use quire_proto::store::FaceRow;
 
 /// The keys in an observation that identify a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,7 @@ impl DeviceEvidence {
     pub fn new(facts: &Facts, zone: &str, address: &str) -> Self {
         let vendor = facts.vendor.as_deref().and_then(|vendor| vendor.split_whitespace().next());
         let vendor = vendor.map(str::to_ascii_lowercase);
-        let serial = facts.serial.as_deref().and_then(|text| normalize_serial(text, vendor.as_deref()));
+        let serial = facts.serial.as_deref().and_then(|text| serial_key(text, vendor.as_deref()));
 
         // Each printer behind a print server shows the server's MAC address and engine ID, so they get its index.
         let suffix = address.split_once('#').map_or_else(String::new, |(_, index)| format!("#{index}"));
@@ -47,7 +48,7 @@ impl DeviceEvidence {
         let engine = facts.engine_id.as_deref().and_then(unique_engine_id);
 
         DeviceEvidence {
-            serial: serial.map(|serial| format!("serial:{serial}")),
+            serial,
             mac: mac.map(|mac| mac_key(mac, zone) + &suffix),
             engine: engine.map(|hex| format!("engine:{hex}{suffix}")),
             vendor,
@@ -71,6 +72,11 @@ impl DeviceEvidence {
         } else {
             models_agree(&self.model, &other.model)
         }
+    }
+
+    /// False if both name their vendor, and it is not the same.
+    pub fn may_be_of_vendor(&self, face: &FaceRow) -> bool {
+        face.vendor.is_none() || self.vendor.is_none() || face.vendor == self.vendor
     }
 
     /// The key of the face with this evidence; `None` if there is no strong evidence.
@@ -103,6 +109,11 @@ pub(crate) fn parts_without_engine(face: &str) -> Vec<&str> {
 /// The key under which the face that last showed a printer-uuid is stored.
 pub(crate) fn uuid_key(uuid: &str) -> String {
     format!("uuid:{uuid}")
+}
+
+/// The evidence key of a serial number; `None` for a placeholder.
+pub fn serial_key(text: &str, vendor: Option<&str>) -> Option<String> {
+    normalize_serial(text, vendor).map(|serial| format!("serial:{serial}"))
 }
 
 /// A serial number in capitals and without blanks; `None` for a placeholder. HP devices report theirs with

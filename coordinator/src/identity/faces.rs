@@ -13,6 +13,7 @@
 //! One serial number and MAC address get faces for up to four engine IDs; later engine IDs are ignored.
 
 pub(crate) mod agents;
+pub(crate) mod attached;
 pub(crate) mod fast_path;
 mod linked;
 mod shared_evidence;
@@ -40,7 +41,7 @@ use crate::store::projection::{DecisionView, FaceDeviceView};
 use crate::store::rows::address_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::device_updates;
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_14};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_14, VERSION_18};
 use agents::AgentMeters;
 use linked::LinkedFaces;
 use shared_evidence::Stay;
@@ -89,9 +90,11 @@ pub(crate) fn match_device(
     let Some(ObservedIdentity { reading, evidence, face }) = parsed.identity() else { return Ok(None) };
     let sighting = Sighting { node, location, evidence, reading };
     let uuid = if meta.cluster_version >= VERSION_11 { reading.facts.uuid.as_deref() } else { None };
+    let other_serials: &[String] =
+        if meta.cluster_version >= VERSION_18 { &parsed.observation.other_serials } else { &[] };
 
     let (face, enables_fast_path) = match face {
-        Some(key) => record_strong_face(tables, meta, ids, sighting, key)?,
+        Some(key) => record_strong_face(tables, meta, ids, sighting, key, other_serials)?,
         None => {
             let moved_from = parsed.observation.moved_from.as_str();
             let moved_from = (meta.cluster_version >= VERSION_12).then_some(moved_from);
@@ -146,6 +149,7 @@ fn record_strong_face(
     ids: &mut IdAllocator,
     sighting: Sighting<'_>,
     key: &str,
+    other_serials: &[String],
 ) -> Result<(String, bool), TableError> {
     let Sighting { node, location, reading, .. } = sighting;
     let (evidence, key) = choose_face_key(tables, meta.cluster_version, sighting, key)?;
@@ -174,7 +178,8 @@ fn record_strong_face(
 
     let IndexedFace { affected, is_alone } =
         index_evidence(tables, meta.cluster_version, &key, &face, &evidence, &stay)?;
-    if is_new || !is_alone || affected.len() > 1 {
+    let has_attached = attached::attach_other_serials(tables, &key, &evidence, other_serials)?;
+    if is_new || has_attached || !is_alone || affected.len() > 1 {
         resolve_around(tables, meta, ids, &affected)?;
     }
     if is_new && attach_anonymous_face(tables, &key, &evidence.address, reading)? {
@@ -316,7 +321,7 @@ fn attach_anonymous_face(
         return Ok(false);
     };
     let [weak_key] = &holder.faces[..] else { return Ok(false) };
-    let Some(mut weak) = tables.row::<FaceRow>(Table::Faces, weak_key.as_bytes())? else { return Ok(false) };
+    let Some(weak) = tables.row::<FaceRow>(Table::Faces, weak_key.as_bytes())? else { return Ok(false) };
     let has_evidence = weak.serial.is_some() || weak.mac.is_some() || weak.engine.is_some();
     if has_evidence
         || meters::total_decreased(&holder.meters, reading)
@@ -325,19 +330,8 @@ fn attach_anonymous_face(
         return Ok(false);
     }
 
-    weak.attached = Some(key.to_owned());
-    tables.put(Table::Faces, weak_key.as_bytes(), &weak);
-
-    let list_key = attached_faces_key(key);
-    let mut attached: KeyRow = tables.row(Table::Keys, list_key.as_bytes())?.unwrap_or_default();
-    attached.faces.push(weak_key.clone());
-    tables.put(Table::Keys, list_key.as_bytes(), &attached);
+    attached::attach(tables, weak, key)?;
     Ok(true)
-}
-
-/// The key in [`Table::Keys`] that lists the anonymous faces attached to `face`.
-pub(crate) fn attached_faces_key(face: &str) -> String {
-    format!("became:{face}")
 }
 
 /// The latest face of the device at this address, unless the reading's model contradicts it.

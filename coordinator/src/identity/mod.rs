@@ -26,7 +26,8 @@
 //! 3. A face that its card does not identify belongs to the device of its engine ID, under the same rule. An
 //!    engine ID alone at several addresses at the same time is several devices; at one address after another,
 //!    it is one device that moved.
-//! 4. A face without strong evidence belongs to the face that it later became, or else stands alone.
+//! 4. A face without strong evidence belongs to the face that it later became, or else stands alone. So does the face
+//!    of a less reliable serial number that a printer shows on its cable.
 //! 5. Operators' decisions apply last, oldest first. A merge joins two devices. A split separates the faces
 //!    that show the named evidence from those that do not.
 //!
@@ -107,7 +108,7 @@ pub struct Face {
     pub months: Vec<CounterRange>,
     /// Those of its keys that are common, and so do not count as evidence.
     pub common: Vec<String>,
-    /// For a face without strong evidence: the key of the face that it became (rule 4).
+    /// The key of the face that it became (rule 4).
     pub attached: Option<String>,
     /// Present for a print controller: see [`controller::press_model`].
     pub controller_of: Option<String>,
@@ -389,7 +390,7 @@ impl Resolver<'_> {
         }
     }
 
-    /// Rule 4: links each face without strong evidence to the face that it became.
+    /// Rule 4: links each face to the face that it became.
     fn link_attached(&mut self) {
         for (n, face) in self.faces.iter().enumerate() {
             if let Some(became) = face.attached.as_ref().and_then(|key| position_of(self.faces, key)) {

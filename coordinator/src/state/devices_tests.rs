@@ -23,6 +23,7 @@ mod events;
 mod exposure;
 mod merged_meters;
 mod merged_months;
+mod other_serials;
 mod requests;
 mod serial_suffix;
 mod shared_evidence;

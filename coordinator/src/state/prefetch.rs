@@ -11,7 +11,8 @@ use prost::Message as _;
 use quire_proto::store::Plan;
 use quire_proto::store::observation::What;
 
-use crate::identity::faces::{attached_faces_key, fast_path};
+use crate::identity::faces::attached::attached_faces_key;
+use crate::identity::faces::fast_path;
 use crate::identity::observation::{ObservedIdentity, ParsedObservation};
 use crate::store::projection::FaceDeviceView;
 use crate::store::tables::{Overlay, RowKey, Table, TableError, TableRead as _};

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_proto::convert;
 use quire_proto::store::{Counted, DeviceRow, FaceRow, KeyRow};
 
-use super::{attached_faces_key, fast_path};
+use super::attached::attached_faces_key;
+use super::fast_path;
 use crate::identity::{CounterRange, Face, controller, epson, serial_suffix, vendor_change};
 use crate::store::projection::DecisionView;
 use crate::store::rows::address_key;
