@@ -184,7 +184,7 @@ fn check_attached_printer(cups: &Cupsd) -> Result<()> {
     let [device] = devices.as_slice() else { anyhow::bail!("not one device: {devices:?}") };
     let wanted = serde_json::json!({
         "vendor": "HP", "model": "LaserJet P2015 Series", "serial": "00CNCJP12345", "name": "front",
-        "location": "Room 7", "status": "idle", "hops": 0, "node": "n1", "zone": "hq", "address": "127.0.0.1",
+        "location": "Room 7", "status": null, "hops": 0, "node": "n1", "zone": "hq", "address": "127.0.0.1",
         "via": ["ipp", "usb"],
     });
     for (key, value) in wanted.as_object().context("an object")? {

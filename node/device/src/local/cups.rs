@@ -1,7 +1,7 @@
 //! CUPS queues of printers attached to this machine: CUPS-Get-Printers, then Get-Printer-Attributes for each.
 //!
-//! A queue knows its device URI, state and markers. Its make and model are those of a driver, and are
-//! ignored. Queues of network printers are skipped, because those printers are found on the network.
+//! A queue gives its device URI, name, location and markers. Its make and model are those of a driver, and its state and
+//! UUID are its own, so they are ignored. Queues of network printers are skipped, because those are found on the network.
 
 use std::time::Duration;
 
@@ -49,17 +49,17 @@ pub(super) fn is_usb_queue(key: &str) -> bool {
     ["cups:usb:", "cups:hp:/usb/"].iter().any(|start| key.starts_with(start))
 }
 
-/// Takes the identity from the device URI, and the rest from the queue.
-fn queue_reading(mut from_uri: Reading, mut queue: Reading) -> Reading {
-    queue.sources.retain(|field, _| !matches!(field.as_str(), "vendor" | "model" | "serial"));
-    queue.sources.append(&mut from_uri.sources);
+/// Adds to the identity in the device URI what the queue knows of its printer.
+fn queue_reading(mut reading: Reading, queue: Reading) -> Reading {
+    let is_taken = |field: &str| matches!(field, "name" | "location") || field.starts_with("supplies.");
+    reading.sources.extend(queue.sources.into_inner().into_iter().filter(|(field, _)| is_taken(field)));
 
-    let identity = from_uri.facts.into_inner();
-    queue.facts.vendor = identity.vendor;
-    queue.facts.model = identity.model;
-    queue.facts.serial = identity.serial;
-    queue.via = vec![Via::Ipp, Via::Usb];
-    queue
+    let facts = queue.facts.into_inner();
+    reading.facts.name = facts.name;
+    reading.facts.location = facts.location;
+    reading.supplies = queue.supplies;
+    reading.via = vec![Via::Ipp, Via::Usb];
+    reading
 }
 
 /// An HTTP client for CUPS and its base URL. The socket is preferred to the port.
@@ -91,4 +91,28 @@ async fn post_ipp(client: &Client, url: &str, request: Vec<u8>) -> Option<Vec<u8
         bytes.extend_from_slice(&chunk);
     }
     Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::reading::{Condition, Status};
+
+    use super::*;
+
+    #[test]
+    fn cups_queue_gives_its_name_but_not_its_state_or_uuid() {
+        let mut queue = Reading { status: Some(Status::Stopped), ..Reading::default() };
+        queue.conditions.push(Condition::Offline);
+        queue.facts.name = Some("front".to_owned());
+        queue.facts.uuid = Some("0b7e2c1a-5d3f-3e6a-7c1b-9a4f2e6d8c01".to_owned());
+        for field in ["name", "status", "conditions"] {
+            queue.sources.insert(field.to_owned(), "cups:front".to_owned());
+        }
+
+        let reading = queue_reading(Reading::default(), queue);
+
+        assert_eq!((reading.facts.name.as_deref(), reading.facts.uuid.as_deref()), (Some("front"), None));
+        assert_eq!((reading.status, reading.conditions.len()), (None, 0));
+        assert_eq!(Vec::from_iter(reading.sources.keys().map(String::as_str)), ["name"]);
+    }
 }

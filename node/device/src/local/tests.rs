@@ -482,7 +482,7 @@ async fn real_cups_yields_only_the_queues_of_attached_printers() {
     ];
     assert_eq!(facts, expected, "{}", cups.log());
     for found in &found {
-        assert_eq!(found.reading.status, Some(Status::Idle));
+        assert_eq!(found.reading.status, None, "a queue's state is not the printer's");
         assert_eq!(found.reading.facts.location.as_deref(), Some("Room 7"));
         assert_eq!(found.reading.via, [Via::Ipp, Via::Usb]);
     }
