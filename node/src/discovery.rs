@@ -28,7 +28,7 @@ use ipnet::IpNet;
 use quire_cluster::clock;
 use quire_coordinator::discovery::order::OrderTotals;
 use quire_coordinator::network::ip_set::{self, IpSet};
-use quire_device::local::{self, LocalSources};
+use quire_device::local::{self, LocalPrinterMemory, LocalSources};
 use quire_device::script::ProfileRegistry;
 use quire_device::web::{WebFindings, WebReadOptions};
 use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRejection, UsmRound};
@@ -608,7 +608,8 @@ impl Scan {
     /// Adds the printers on this host's USB and parallel ports, under the loopback address.
     async fn find_local_printers(&mut self) {
         let at = clock::now();
-        for local::LocalPrinter { key, reading } in local::find(&LocalSources::default()).await {
+        let found = local::find(&LocalSources::default(), &mut LocalPrinterMemory::default()).await;
+        for local::LocalPrinter { key, reading, .. } in found {
             self.sightings.push(AddressSighting {
                 ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 hops: Some(0),

@@ -108,6 +108,7 @@ struct CollectionHandles {
     reporter: Reporter,
     scripts: ProfileRegistry,
     browser: Browser,
+    data_dir: PathBuf,
 }
 
 /// Runs a node until it gets a stop signal or must restart. The top-level tasks are spawned here, each under a name.
@@ -221,8 +222,14 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("control", console::serve_control(console_state, data_dir.clone()));
     if !witness {
         tasks.spawn("search limit", SearchLimitFile::restore(snmp.clone(), &data_dir).run(stop.clone()));
-        let handles =
-            CollectionHandles { cluster: cluster.clone(), snmp, reporter, scripts, browser: browser.clone() };
+        let handles = CollectionHandles {
+            cluster: cluster.clone(),
+            snmp,
+            reporter,
+            scripts,
+            browser: browser.clone(),
+            data_dir: data_dir.clone(),
+        };
         spawn_collection_tasks(&mut tasks, handles, &stop, &stop_collecting);
     }
 
@@ -292,7 +299,7 @@ fn spawn_collection_tasks(
     stop: &CancellationToken,
     stop_collecting: &CancellationToken,
 ) {
-    let CollectionHandles { cluster, snmp, reporter, scripts, browser } = handles;
+    let CollectionHandles { cluster, snmp, reporter, scripts, browser, data_dir } = handles;
     let collector = Collector::on_cluster(&cluster, snmp.clone(), reporter.clone(), scripts.clone(), browser);
 
     let explorer = collector.explorer(&cluster).run(stop.clone());
@@ -308,7 +315,7 @@ fn spawn_collection_tasks(
     tasks.spawn("diagnoses", after_catch_up(cluster.clone(), stop.clone(), diagnoses));
     let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
     tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
-    let local = LocalPrinters::new(cluster.clone(), reporter).run(stop.clone());
+    let local = LocalPrinters::new(cluster.clone(), reporter, data_dir).run(stop.clone());
     tasks.spawn("local", after_upgrade(cluster.clone(), stop.clone(), local));
     let profiles = ProfileSync::new(cluster.clone(), scripts).run(stop.clone());
     tasks.spawn("scripts", after_upgrade(cluster.clone(), stop.clone(), profiles));

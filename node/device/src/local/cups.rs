@@ -38,6 +38,7 @@ pub(super) async fn queues(sources: &LocalSources) -> Vec<LocalPrinter> {
         found.push(LocalPrinter {
             key: format!("cups:{uri}"),
             reading: queue_reading(id.reading(), queue.unwrap_or_default()),
+            ..LocalPrinter::default()
         });
     }
     found

@@ -1,60 +1,68 @@
-//! Identification of attached printers, from files alone.
+//! The identity of an attached printer as one source gives it, and the comparison of two such identities.
 //!
-//! The sources are the IEEE 1284 ids and USB strings in the kernel's files, ipp-usb's list of ports, and the
-//! device URIs of print queues. This module sends no requests.
-
-use std::path::Path;
+//! The sources are USB strings, IEEE 1284 ids, the printer's own answers, and the device URIs of print queues.
 
 use quire_proto::reading::{Reading, Via};
+use serde::{Deserialize, Serialize};
 
 use crate::mib::text;
 use crate::mib::vendor::VENDORS;
 use crate::web::ipp;
 
-/// Limit on the entries read from one directory. A bus has a few dozen devices.
-const MAX_DIR_ENTRIES: usize = 1024;
-/// Limit on the bytes read from one file. An IEEE 1284 id has at most 1,024.
-const MAX_FILE_BYTES: usize = 4096;
+/// A shorter text may be a part of another by chance.
+const MIN_OVERLAP_BYTES: usize = 6;
 
-/// USB class code of printers.
-const USB_PRINTER_CLASS: &str = "07";
-
-/// A printer's identity, as far as its USB or parallel connection reveals it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A printer's identity, as far as one source reveals it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct LocalPrinterId {
     pub(super) maker: Option<String>,
     pub(super) model: Option<String>,
     pub(super) serial: Option<String>,
     /// Where these values were found, for `Reading::sources`.
     pub(super) source: String,
-    /// Whether its USB descriptors offer IPP over USB; `None` if they cannot be read.
-    pub(super) offers_ipp: Option<bool>,
-    usb: Option<UsbStrings>,
-}
-
-/// A USB device's vendor id (four hexadecimal digits), serial number and product name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct UsbStrings {
-    vendor: String,
-    serial: String,
-    product: String,
 }
 
 impl LocalPrinterId {
-    fn from_ieee1284(id: &str, source: String) -> LocalPrinterId {
+    pub(super) fn from_ieee1284(id: &str, source: String) -> LocalPrinterId {
         let field = |keys: &[&str]| text::device_id(id, keys).map(str::to_owned);
         LocalPrinterId {
             maker: field(&["MFG", "MANUFACTURER"]),
             model: field(&["MDL", "MODEL"]),
             serial: ipp::serial_in(id),
             source,
-            ..LocalPrinterId::default()
+        }
+    }
+
+    /// The identity in what a printer has answered by IPP or on its pages.
+    pub(super) fn from_answer(answer: &Reading) -> LocalPrinterId {
+        let facts = &answer.facts;
+        let source = ["serial", "model"].into_iter().find_map(|field| answer.sources.get(field));
+        LocalPrinterId {
+            maker: facts.vendor.clone(),
+            model: facts.model.clone(),
+            serial: facts.serial.as_deref().and_then(|serial| parse_serial(facts.vendor.as_deref(), serial)),
+            source: source.cloned().unwrap_or_default(),
         }
     }
 
     /// A printer of which at most the model is known. The model's name starts with the make.
     pub(super) fn from_model(model: Option<String>, source: String) -> LocalPrinterId {
         LocalPrinterId { model, source, ..LocalPrinterId::default() }
+    }
+
+    /// This identity, with the values of `other` where it has none.
+    pub(super) fn or(self, other: LocalPrinterId) -> LocalPrinterId {
+        LocalPrinterId {
+            maker: self.maker.or(other.maker),
+            model: self.model.or(other.model),
+            serial: self.serial.or(other.serial),
+            source: if self.source.is_empty() { other.source } else { self.source },
+        }
+    }
+
+    pub(super) fn bare_serial(&self) -> Option<String> {
+        self.serial.as_deref().map(bare_serial)
     }
 
     pub(super) fn reading(&self) -> Reading {
@@ -79,127 +87,34 @@ impl LocalPrinterId {
     }
 }
 
-/// The text of a small file, or `None` if it is missing or empty. See [`text::lossy`].
-fn read_text(path: &Path) -> Option<String> {
-    use std::io::Read as _;
-
-    let mut bytes = Vec::new();
-    std::fs::File::open(path).ok()?.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes).ok()?;
-    text::lossy(&bytes, None)
-}
-
-fn sorted_names(path: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
-    let mut names: Vec<String> =
-        entries.take(MAX_DIR_ENTRIES).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-    names.sort();
-    names
-}
-
-/// Printers on USB and parallel ports as the kernel lists them below `root`.
-pub(super) fn kernel_printers(root: &Path) -> Vec<LocalPrinterId> {
-    let bus = root.join("sys/bus/usb/devices");
-    let mut ids: Vec<LocalPrinterId> =
-        sorted_names(&bus).iter().filter_map(|name| from_interface(&bus, name)).collect();
-    // A device with several printer interfaces (plain, and IPP over USB) is one printer.
-    ids.dedup_by(|next, before| next.source.split(':').nth(1) == before.source.split(':').nth(1));
-
-    let ports = root.join("proc/sys/dev/parport");
-    for port in sorted_names(&ports) {
-        // If a device answered on the port, this file holds lines of `KEY:VALUE;`.
-        let Some(probed) = read_text(&ports.join(&port).join("autoprobe")) else { continue };
-        let id = LocalPrinterId::from_ieee1284(&probed, format!("parport:{port}"));
-        let class = text::device_id(&probed, &["CLASS", "CLS"]);
-        if class.is_some_and(|class| class.eq_ignore_ascii_case("printer")) && id.model.is_some() {
-            ids.push(id);
-        }
-    }
-    ids
-}
-
-/// Identifies the printer on a USB interface such as `1-2:1.0`, if the interface has the printer class. Prefers the
-/// IEEE 1284 id that usblp has read to the strings of the USB device.
-fn from_interface(bus: &Path, name: &str) -> Option<LocalPrinterId> {
-    let (device, _) = name.split_once(':')?;
-    let class = read_text(&bus.join(name).join("bInterfaceClass"))?;
-    if class != USB_PRINTER_CLASS {
-        return None;
-    }
-
-    let usb_string = |attribute: &str| {
-        read_text(&bus.join(device).join(attribute)).filter(|value| text::is_decoded(value))
-    };
-    let usb = UsbStrings {
-        vendor: usb_string("idVendor").unwrap_or_default(),
-        serial: usb_string("serial").unwrap_or_default(),
-        product: usb_string("product").unwrap_or_default(),
-    };
-
-    let source = format!("usb:{device}");
-    let ieee1284 = match read_text(&bus.join(name).join("ieee1284_id")) {
-        Some(id) => LocalPrinterId::from_ieee1284(&id, source),
-        None => LocalPrinterId { source, ..LocalPrinterId::default() },
-    };
-    let maker = ieee1284.maker.or_else(|| usb_string("manufacturer"));
-    let id = LocalPrinterId {
-        model: ieee1284.model.or_else(|| Some(usb.product.clone()).filter(|text| !text.is_empty())),
-        serial: ieee1284.serial.or_else(|| parse_serial(maker.as_deref(), &usb.serial)),
-        maker,
-        source: ieee1284.source,
-        offers_ipp: offers_ipp(&bus.join(device)),
-        usb: Some(usb),
-    };
-
-    id.model.is_some().then_some(id)
-}
-
-/// Whether a device has an interface for IPP over USB. That is often an alternate setting, which only the raw
-/// descriptors show (USB 2.0 section 9.6.5).
-fn offers_ipp(device: &Path) -> Option<bool> {
-    const INTERFACE: u8 = 4;
-    /// Class, subclass and protocol: the standard's, and those of some HP models.
-    const IPP_INTERFACES: [[u8; 3]; 2] = [[7, 1, 4], [255, 9, 1]];
-
-    let descriptors = std::fs::read(device.join("descriptors")).ok()?;
-    let mut rest = descriptors.as_slice();
-    while let Some(&length) = rest.first() {
-        let (descriptor, after) = rest.split_at_checked(usize::from(length)).filter(|_| length > 0)?;
-        if let [_, INTERFACE, _, _, _, class, subclass, protocol, ..] = *descriptor
-            && IPP_INTERFACES.contains(&[class, subclass, protocol])
-        {
-            return Some(true);
-        }
-        rest = after;
-    }
-    Some(false)
-}
-
 /// Decodes a bare serial number as if it were part of the maker's IEEE 1284 id.
-fn parse_serial(maker: Option<&str>, serial: &str) -> Option<String> {
+pub(super) fn parse_serial(maker: Option<&str>, serial: &str) -> Option<String> {
     ipp::serial_in(&format!("MFG:{};SN:{serial}", maker.unwrap_or_default()))
 }
 
-/// The ports that ipp-usb has recorded for an attached printer. It may have given them to other printers since.
-pub(super) fn ipp_usb_ports(folder: &Path, id: &LocalPrinterId) -> Vec<u16> {
-    let Some(usb) = id.usb.as_ref().filter(|_| id.offers_ipp != Some(false)) else { return Vec::new() };
+/// A serial number in a form for comparison. Some sources pad it with leading zeros.
+pub(super) fn bare_serial(serial: &str) -> String {
+    serial.trim_start_matches('0').to_lowercase()
+}
 
-    // A state file's name has the vendor id, the serial number and the product, sometimes with more in between.
-    let sanitize = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
-    let serial = format!("-{}-", sanitize(&usb.serial));
-    let product = sanitize(&usb.product);
-    let is_state_of_printer = |name: &String| {
-        let stem = name.strip_suffix(".state").unwrap_or_default().trim_end_matches('-');
-        stem.starts_with(&usb.vendor) && stem.contains(&serial) && stem.ends_with(&product)
-    };
+pub(super) fn normalized_serial(reading: &Reading) -> Option<String> {
+    reading.facts.serial.as_deref().map(bare_serial)
+}
 
-    let read_port = |name: String| {
-        let text = std::fs::read_to_string(folder.join(name)).ok()?;
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        let mut ports = pairs.filter(|(key, _)| key.trim() == "http-port").map(|(_, value)| value);
-        ports.next()?.trim().parse::<u16>().ok().filter(|port| *port >= 1024)
-    };
+/// The model in a form for comparison: without the vendor, the word "series", spaces and punctuation.
+pub(super) fn normalized_model(reading: &Reading) -> Option<String> {
+    let facts = &reading.facts;
+    let model = facts.model.as_deref()?.to_lowercase();
+    let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();
+    let bare = model.strip_prefix(&vendor).unwrap_or(&model).replace("series", "");
+    Some(bare.chars().filter(|c| c.is_alphanumeric()).collect())
+}
 
-    sorted_names(folder).into_iter().filter(is_state_of_printer).filter_map(read_port).collect()
+/// Whether both are known, and one contains the other. USB strings often have padding or a suffix.
+pub(super) fn overlap(one: Option<&str>, other: Option<&str>) -> bool {
+    let is_part =
+        |part: &str, whole: &str| part == whole || part.len() >= MIN_OVERLAP_BYTES && whole.contains(part);
+    one.zip(other).is_some_and(|(one, other)| is_part(one, other) || is_part(other, one))
 }
 
 /// The printer that a queue's device URI names, or `None` if the queue prints to a network, a file or a program.
@@ -216,13 +131,7 @@ pub(super) fn from_device_uri(uri: &str) -> Option<LocalPrinterId> {
     let id = |maker: Option<&String>, model: Option<String>| {
         // CUPS copies the serial number from the IEEE 1284 id.
         let serial = serial.as_deref().and_then(|serial| parse_serial(maker.map(String::as_str), serial));
-        Some(LocalPrinterId {
-            maker: maker.cloned(),
-            model,
-            serial,
-            source: source.clone(),
-            ..LocalPrinterId::default()
-        })
+        Some(LocalPrinterId { maker: maker.cloned(), model, serial, source: source.clone() })
     };
 
     match (scheme, segments.as_slice()) {

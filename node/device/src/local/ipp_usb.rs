@@ -8,16 +8,19 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
+use futures::future::join_all;
 use quire_proto::reading::{Counters, Reading, Via};
 
-use super::ids::{self, LocalPrinterId};
-use super::{normalized_model, normalized_serial};
+use super::ids::{normalized_model, normalized_serial, overlap};
+use super::kernel::{self, PortDevice, UsbStrings};
 use crate::web::http::{HttpAccess, HttpSession};
 use crate::web::{self, WebReadOptions, ipp};
 use crate::{has_gaps, merge};
 
-/// A shorter text may be a part of another by chance.
-const MIN_OVERLAP_BYTES: usize = 6;
+pub(super) const NOT_SERVED: &str = "This printer can be read through ipp-usb, which gives no answer for it. Install and start \
+    ipp-usb on the machine that it is attached to. If ipp-usb runs, switch the printer off and on.";
+pub(super) const AMBIGUOUS: &str = "Quire cannot tell this printer from another that ipp-usb serves, and leaves their meters out. \
+    Attach printers without serial numbers to different machines, or remove ipp-usb's old state files.";
 
 /// An attached printer that may be behind a port.
 struct Candidate {
@@ -27,36 +30,71 @@ struct Candidate {
     ports: Vec<u16>,
 }
 
-/// What each of these printers reports, in their order.
-pub(super) async fn read_all(folder: &Path, ids: &[LocalPrinterId]) -> Vec<Option<Reading>> {
-    let candidate = |id: &LocalPrinterId| Candidate {
-        from_kernel: id.reading(),
-        offers_ipp: id.offers_ipp == Some(true),
-        ports: ids::ipp_usb_ports(folder, id),
-    };
-    let printers: Vec<Candidate> = ids.iter().map(candidate).collect();
+/// Gives each of these printers its answer or its problem. `folder` has ipp-usb's state files.
+pub(super) async fn read_all(folder: &Path, devices: &mut [PortDevice]) {
+    let printers: Vec<Candidate> = devices.iter().map(|device| Candidate::of(folder, device)).collect();
     let ports: BTreeSet<u16> = printers.iter().flat_map(|printer| &printer.ports).copied().collect();
 
-    let mut readings = vec![None; printers.len()];
-    for port in ports {
-        let Some(answer) = read_port(port).await else { continue };
+    // All at once, so that a printer that hangs delays no other.
+    let reads = Vec::from_iter(ports.iter().copied().map(read_port));
+    let answers = join_all(reads).await;
+
+    let mut ambiguous_ports = Vec::new();
+    for (port, answer) in ports.into_iter().zip(answers) {
+        let Some(answer) = answer else { continue };
         match find_owner(&printers, port, &answer) {
-            Some(owner) => readings[owner] = Some(answer),
-            None => tracing::warn!(
-                port,
-                "cannot tell which USB printer ipp-usb serves on this port, so its meters are left out: connect \
-                 printers without serial numbers to different machines, or remove ipp-usb's old state files"
-            ),
+            Some(owner) => devices[owner].answer = Some(answer),
+            None => ambiguous_ports.push(port),
         }
     }
-    readings
+
+    for (device, printer) in devices.iter_mut().zip(&printers) {
+        if device.answer.is_none() && printer.offers_ipp {
+            let is_ambiguous = printer.ports.iter().any(|port| ambiguous_ports.contains(port));
+            let problem = if is_ambiguous { AMBIGUOUS } else { NOT_SERVED };
+            device.problem = Some(problem.to_owned());
+        }
+    }
 }
 
-/// Whether both are known, and one contains the other. USB strings often have padding or a suffix.
-fn overlap(one: Option<&str>, other: Option<&str>) -> bool {
-    let is_part =
-        |part: &str, whole: &str| part == whole || part.len() >= MIN_OVERLAP_BYTES && whole.contains(part);
-    one.zip(other).is_some_and(|(one, other)| is_part(one, other) || is_part(other, one))
+impl Candidate {
+    fn of(folder: &Path, device: &PortDevice) -> Candidate {
+        let may_be_served = device.offers_ipp != Some(false);
+        Candidate {
+            from_kernel: device.kernel_reading(),
+            offers_ipp: device.offers_ipp == Some(true),
+            ports: if may_be_served { recorded_ports(folder, &device.usb) } else { Vec::new() },
+        }
+    }
+}
+
+/// The ports that ipp-usb has recorded for a printer. It may have given them to other printers since.
+fn recorded_ports(folder: &Path, usb: &UsbStrings) -> Vec<u16> {
+    let read_port = |name: String| {
+        let text = std::fs::read_to_string(folder.join(name)).ok()?;
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        let mut ports = pairs.filter(|(key, _)| key.trim() == "http-port").map(|(_, value)| value);
+        ports.next()?.trim().parse::<u16>().ok().filter(|port| *port >= 1024)
+    };
+
+    let names = kernel::sorted_names(folder).into_iter();
+    names.filter(|name| is_state_file_of(name, usb)).filter_map(read_port).collect()
+}
+
+/// A state file's name has the vendor id, the serial number and the product, sometimes with more in between. Later
+/// versions of ipp-usb leave out an empty serial number with its hyphen.
+pub(super) fn is_state_file_of(name: &str, usb: &UsbStrings) -> bool {
+    let sanitize = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
+    let Some(stem) = name.strip_suffix(".state") else { return false };
+    let product = sanitize(&usb.product);
+    let Some(start) = stem.trim_end_matches('-').strip_suffix(product.trim_end_matches('-')) else {
+        return false;
+    };
+
+    let ids = format!("{}-{}-", usb.vendor_id, usb.product_id);
+    let lacks_serial = start == ids || start == format!("{ids}{}-", sanitize(&usb.manufacturer));
+    let has_serial = start.contains(&format!("-{}-", sanitize(&usb.serial)));
+    start.starts_with(&usb.vendor_id) && (has_serial || usb.serial.is_empty() && lacks_serial)
 }
 
 /// The position of the printer that gave `answer` on `port`, if only one can have.

@@ -1,20 +1,28 @@
 //! Printers attached to the node by USB or a parallel port, found through CUPS, ipp-usb and the kernel's
 //! files, or on Windows through the spooler.
 //!
-//! The entry point is [`find`], with the [`LocalSources`] to consult. This folder queries only services on
-//! this machine, and only reads files. It never opens a printer's device file: anything written there is
-//! printed, and reading it takes the printer away from a program that is printing.
+//! The entry point is [`find`], with the [`LocalSources`] to consult. `kernel` lists the devices, `ipp_usb` reads those
+//! that answer, `memory` gives each its identity, and `queues` adds what `cups` knows of them.
+//!
+//! This folder queries only services on this machine, and only reads files. It never opens a printer's device file:
+//! anything written there is printed, and reading it takes the printer away from a program that is printing.
 
 mod cups;
 mod ids;
 mod ipp_usb;
+mod kernel;
+mod memory;
+mod queues;
 mod spooler;
 
 use std::path::PathBuf;
 
 use quire_proto::reading::Reading;
 
-use crate::merge;
+pub use memory::LocalPrinterMemory;
+
+const NO_METER: &str = "Quire cannot read a meter of this printer over its cable. Connect it to the network, or type in its \
+    meters in the Web Admin.";
 
 /// Maximum number of printers attached to one node. A machine with more uses a print server.
 const MAX_PRINTERS: usize = 64;
@@ -47,122 +55,54 @@ impl Default for LocalSources {
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LocalPrinter {
-    /// Stable across scans: the printer's serial number, or else the port that it is attached to.
+    /// Stable across scans: the printer's USB serial number, or else the port on which it was first seen.
     pub key: String,
     pub reading: Reading,
+    /// The vendor, model and serial number by each of its sources, the most reliable first.
+    pub identities: Vec<Reading>,
+    /// Why the reading has no total, and what to do.
+    pub meter_problem: Option<String>,
 }
 
-/// Finds all attached printers, each once.
-pub async fn find(sources: &LocalSources) -> Vec<LocalPrinter> {
-    if let Some(queues) = quire_platform::system::spooler_queues().await {
-        return spooler::printers(queues);
-    }
-
-    let queues = cups::queues(sources).await;
-    let mut ids = ids::kernel_printers(&sources.root);
-    ids.truncate(MAX_PRINTERS);
-    let from_printers = ipp_usb::read_all(&sources.ipp_usb, &ids).await;
-
-    let attached = ids.into_iter().zip(from_printers).map(|(id, from_printer)| {
-        let reading = match from_printer {
-            Some(from_printer) => merge_kernel_id(from_printer, id.reading()),
-            None => id.reading(),
-        };
-        LocalPrinter { key: id.source, reading }
-    });
-    merge_queues(attached.collect(), queues)
-}
-
-/// Merges what a printer reports through ipp-usb with what the kernel reports about it. The kernel's serial
-/// number wins: it is available whether or not the printer answers, and the printer's key must not change.
-fn merge_kernel_id(mut from_printer: Reading, from_kernel: Reading) -> Reading {
-    if let Some(serial) = &from_kernel.facts.serial {
-        from_printer.facts.serial = Some(serial.clone());
-        let source = from_kernel.sources.get("serial");
-        from_printer.sources.extend(source.map(|source| ("serial".to_owned(), source.clone())));
-    }
-    merge(from_printer, from_kernel, Reading::default())
-}
-
-/// An attached printer and the keys of its queues. Several queues may print to one printer.
-struct PrinterWithQueues {
-    printer: LocalPrinter,
-    queue_keys: Vec<String>,
-}
-
-/// Merges the attached printers with their queues. Two printers of one model stay two even if neither reports
-/// a serial number, and each keeps the key of its port whether or not it has a queue.
-fn merge_queues(attached: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Vec<LocalPrinter> {
-    queues.truncate(MAX_PRINTERS);
-    let mut known: Vec<PrinterWithQueues> =
-        attached.into_iter().map(|printer| PrinterWithQueues { printer, queue_keys: Vec::new() }).collect();
-
-    // Queues that match by serial number go first, so that no other queue of the same model takes their printer.
-    queues.sort_by_key(|queue| !known.iter().any(|entry| has_same_serial(&entry.printer, queue)));
-    for queue in queues {
-        match position_of_printer(&known, &queue) {
-            Some(position) => {
-                let PrinterWithQueues { printer, queue_keys } = &mut known[position];
-                let reading = std::mem::take(&mut printer.reading);
-                printer.reading = merge(reading, queue.reading, Reading::default());
-                queue_keys.push(queue.key);
+impl LocalPrinter {
+    /// The serial numbers that it shows besides the reading's.
+    pub fn other_serials(&self) -> Vec<String> {
+        let mut serials = Vec::new();
+        for serial in self.identities.iter().filter_map(|identity| identity.facts.serial.as_ref()) {
+            if self.reading.facts.serial.as_ref() != Some(serial) && !serials.contains(serial) {
+                serials.push(serial.clone());
             }
-            // A queue remains when its printer is unplugged, and still reports that it is idle.
-            None if cups::is_usb_queue(&queue.key) => {}
-            None => known.push(PrinterWithQueues { printer: queue.clone(), queue_keys: vec![queue.key] }),
         }
+        serials
     }
-    known.truncate(MAX_PRINTERS);
-
-    let mut found: Vec<LocalPrinter> = known.into_iter().map(|entry| entry.printer).collect();
-    for printer in &mut found {
-        if let Some(serial) = &printer.reading.facts.serial {
-            printer.key = format!("serial:{serial}");
-        }
-    }
-    found
 }
 
-/// Finds the printer that `queue` prints to: by serial number or queue key, or else by model among the printers
-/// that have no queue yet.
-fn position_of_printer(known: &[PrinterWithQueues], queue: &LocalPrinter) -> Option<usize> {
-    let is_certain = |entry: &PrinterWithQueues| {
-        has_same_serial(&entry.printer, queue) || entry.queue_keys.contains(&queue.key)
+/// Finds all attached printers, each once, and adds them to `memory`.
+pub async fn find(sources: &LocalSources, memory: &mut LocalPrinterMemory) -> Vec<LocalPrinter> {
+    let mut printers = match quire_platform::system::spooler_queues().await {
+        Some(queues) => spooler::printers(queues),
+        None => find_on_ports(sources, memory).await,
     };
-    let is_likely =
-        |entry: &PrinterWithQueues| entry.queue_keys.is_empty() && may_be_same(&entry.printer, queue);
-    known.iter().position(is_certain).or_else(|| known.iter().position(is_likely))
-}
 
-/// The serial number in a form for comparison. Some sources pad it with leading zeros.
-fn normalized_serial(reading: &Reading) -> Option<String> {
-    reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
-}
-
-/// The model in a form for comparison: without the vendor, the word "series", spaces and punctuation.
-fn normalized_model(reading: &Reading) -> Option<String> {
-    let facts = &reading.facts;
-    let model = facts.model.as_deref()?.to_lowercase();
-    let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();
-    let bare = model.strip_prefix(&vendor).unwrap_or(&model).replace("series", "");
-    Some(bare.chars().filter(|c| c.is_alphanumeric()).collect())
-}
-
-fn has_same_serial(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    let serial = normalized_serial(&one.reading);
-    serial.is_some() && serial == normalized_serial(&other.reading)
-}
-
-/// Whether both are the same model and at least one of them reports no serial number.
-fn may_be_same(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    if normalized_serial(&one.reading).is_some() && normalized_serial(&other.reading).is_some() {
-        return false;
+    for printer in &mut printers {
+        let problem = printer.meter_problem.take().unwrap_or_else(|| NO_METER.to_owned());
+        printer.meter_problem = printer.reading.counters.total.is_none().then_some(problem);
     }
+    printers
+}
 
-    let model = normalized_model(&one.reading);
-    model.is_some() && model == normalized_model(&other.reading)
+async fn find_on_ports(sources: &LocalSources, memory: &mut LocalPrinterMemory) -> Vec<LocalPrinter> {
+    let queues = cups::queues(sources).await;
+    let mut devices = kernel::devices(&sources.root);
+    queues::retain_printers(&mut devices, &queues);
+    devices.truncate(MAX_PRINTERS);
+
+    ipp_usb::read_all(&sources.ipp_usb, &mut devices).await;
+
+    let attached = memory.identify(devices);
+    queues::merge_queues(attached, queues, memory)
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub(super) fn printers(queues: Vec<SpoolerQueue>) -> Vec<LocalPrinter> {
     let printer = |(key, model): (String, Option<String>)| LocalPrinter {
         reading: LocalPrinterId::from_model(model, key.clone()).reading(),
         key,
+        ..LocalPrinter::default()
     };
     ports.into_iter().take(MAX_PRINTERS).map(printer).collect()
 }

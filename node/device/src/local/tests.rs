@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quire_proto::reading::{Facts, Status, Via};
+use quire_proto::reading::{Status, Via};
 use quire_test_support::{Need, skip};
 
 use super::*;
@@ -17,6 +17,11 @@ fn empty_sources(folder: &Path) -> LocalSources {
         ipp_usb: folder.join("no-ipp-usb"),
         root: folder.join("no-root"),
     }
+}
+
+/// A scan of a machine that knows no printer yet.
+async fn find_once(sources: &LocalSources) -> Vec<LocalPrinter> {
+    find(sources, &mut LocalPrinterMemory::default()).await
 }
 
 fn write(path: &Path, text: &str) {
@@ -59,7 +64,7 @@ async fn kernel_files_yield_usb_and_parallel_printers_but_no_other_devices() {
     write(&port, "CLASS:PRINTER;\nMODEL:HP LaserJet 4;\nMANUFACTURER:Hewlett-Packard;\nDESCRIPTION:;\n");
     write(&root.join("proc/sys/dev/parport/parport1/autoprobe"), "CLASS:;\nMODEL:;\nMANUFACTURER:;\n");
 
-    let found = find(&LocalSources { root, ..empty_sources(folder.path()) }).await;
+    let found = find_once(&LocalSources { root, ..empty_sources(folder.path()) }).await;
 
     let facts: Vec<_> = found
         .iter()
@@ -79,65 +84,39 @@ async fn kernel_files_yield_usb_and_parallel_printers_but_no_other_devices() {
     assert_eq!(found[0].reading.sources["serial"], "usb:1-2");
     assert!(found.iter().all(|found| found.reading.via == [Via::Usb] && found.reading.counters.is_empty()));
 
-    assert!(find(&empty_sources(folder.path())).await.is_empty());
-}
-
-/// A printer as one source reports it. An empty model or serial number means none.
-fn printer(key: &str, model: &str, serial: &str) -> LocalPrinter {
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let facts = Facts { model: text(model), serial: text(serial), ..Facts::default() };
-    LocalPrinter { key: key.to_owned(), reading: Reading { facts: facts.into(), ..Reading::default() } }
-}
-
-/// The keys of the printers that result from the merge.
-fn keys(attached: &[LocalPrinter], queues: &[LocalPrinter]) -> Vec<String> {
-    merge_queues(attached.to_vec(), queues.to_vec()).into_iter().map(|found| found.key).collect()
+    assert!(find_once(&empty_sources(folder.path())).await.is_empty());
 }
 
 #[test]
-fn usb_queue_of_an_unplugged_printer_is_dropped() {
-    let queues = [
-        printer("cups:usb://HP/LaserJet?serial=A100", "LaserJet", "A100"),
-        printer("cups:hp:/usb/DeskJet?serial=B200", "DeskJet", "B200"),
-        printer("cups:usb:/dev/usb/lp0", "", ""),
-        printer("cups:parallel:/dev/lp0", "", ""),
-    ];
-    let port = "cups:parallel:/dev/lp0";
+fn epson_serial_number_is_decoded_also_from_the_printers_answer() {
+    let mut answer = Reading::default();
+    answer.facts.vendor = Some("Epson".to_owned());
+    answer.facts.serial = Some("583456593031323334".to_owned());
 
-    assert_eq!(keys(&[printer("usb:1-2", "LaserJet", "A100")], &queues), ["serial:A100", port]);
-    assert_eq!(keys(&[], &queues), [port]);
+    assert_eq!(ids::LocalPrinterId::from_answer(&answer).serial.as_deref(), Some("X4VY012334"));
 }
 
 #[test]
-fn two_attached_printers_of_one_model_stay_two() {
-    let identical = [printer("usb:1-2", "LP2844", ""), printer("usb:1-3", "LP2844", "")];
-    let queue = |name: &str| {
-        let mut queue = printer("cups:usb://Zebra/LP2844", "LP2844", "");
-        queue.reading.facts.name = Some(name.to_owned());
-        queue
+fn ipp_usb_state_file_is_found_under_the_names_of_each_version() {
+    let usb = |serial: &str| kernel::UsbStrings {
+        vendor_id: "03f0".to_owned(),
+        product_id: "0c2a".to_owned(),
+        manufacturer: "HP".to_owned(),
+        product: "Laser 107 (a)".to_owned(),
+        serial: serial.to_owned(),
     };
 
-    // CUPS cannot tell them apart either: both of its queues print to the first. A queue never changes a key.
-    for queues in [vec![], vec![queue("one")], vec![queue("one"), queue("two")]] {
-        assert_eq!(keys(&identical, &queues), ["usb:1-2", "usb:1-3"]);
+    for (name, serial, expected) in [
+        ("03f0-0c2a-CNB7731-HP-Laser-107--a-.state", "CNB7731", true),
+        ("03f0-CNB7731-Laser-107--a-.state", "CNB7731", true),
+        ("03f0-0c2a--HP-Laser-107--a-.state", "", true),
+        ("03f0-0c2a-HP-Laser-107--a-.state", "", true),
+        ("03f0-0c2a-Laser-107--a-.state", "", true),
+        ("03f0-0c2a-CNB7731-HP-Laser-107--a-.state", "", false),
+        ("03f0-0c2a-HP-Laser-107--a-.state", "CNB7731", false),
+    ] {
+        assert_eq!(ipp_usb::is_state_file_of(name, &usb(serial)), expected, "{name} {serial}");
     }
-    let both = merge_queues(identical.to_vec(), vec![queue("one"), queue("two")]);
-    assert_eq!((both[0].reading.facts.name.as_deref(), &both[1].reading.facts.name), (Some("one"), &None));
-
-    // A queue with a serial number goes to the printer with that number, not to the other.
-    let numbered = printer("cups:usb://Zebra/LP2844?serial=C300", "LP2844", "C300");
-    let both = [printer("usb:1-2", "LP2844", ""), printer("usb:1-3", "LP2844", "C300")];
-    assert_eq!(keys(&both, &[numbered]), ["usb:1-2", "serial:C300"]);
-}
-
-#[test]
-fn kernel_serial_number_wins_over_the_ipp_usb_one() {
-    let from_kernel = printer("usb:1-2", "ET-2750", "X4VY012334").reading;
-    let mut from_printer = printer("", "ET-2750 Series", "583456593031323334").reading;
-    from_printer.counters.total = Some(4711);
-
-    let merged = merge_kernel_id(from_printer, from_kernel);
-    assert_eq!((merged.facts.serial.as_deref(), merged.counters.total), (Some("X4VY012334"), Some(4711)));
 }
 
 /// ipp-usb forwards to the printer's own web server. The mock here answers IPP as a captured printer would.
@@ -176,7 +155,7 @@ async fn ipp_usb_printer_is_read_on_its_port_and_merged_with_the_kernel_entry() 
         ..empty_sources(folder.path())
     };
 
-    let found = find(&sources).await;
+    let found = find_once(&sources).await;
     server.abort();
 
     assert_eq!(found.len(), 1, "{found:?}");
@@ -226,14 +205,22 @@ impl UsbMachine {
         write(&self.0.path().join(name), &format!("[device]\nhttp-port = {port}\n"));
     }
 
-    async fn totals(&self) -> Vec<Option<u64>> {
+    async fn printers(&self) -> Vec<LocalPrinter> {
         let folder = self.0.path();
         let sources = LocalSources {
             ipp_usb: folder.join("ipp-usb"),
             root: folder.join("root"),
             ..empty_sources(folder)
         };
-        find(&sources).await.iter().map(|found| found.reading.counters.total).collect()
+        find_once(&sources).await
+    }
+
+    async fn totals(&self) -> Vec<Option<u64>> {
+        self.printers().await.iter().map(|found| found.reading.counters.total).collect()
+    }
+
+    async fn problems(&self) -> Vec<String> {
+        self.printers().await.into_iter().map(|found| found.meter_problem.unwrap_or_default()).collect()
     }
 }
 
@@ -282,6 +269,20 @@ async fn usb_printers_keep_their_own_meters_whatever_their_serial_strings() {
     }
 
     assert_eq!(machine.totals().await, [Some(1), Some(2), Some(3)]);
+}
+
+#[tokio::test]
+async fn attached_printer_without_a_meter_says_why() {
+    let machine = UsbMachine::new();
+    machine.plug("1-1", "CNB7731", UsbMachine::CLASSIC);
+    machine.plug("1-2", "PHBQD48213", UsbMachine::IPP_OVER_USB);
+    assert_eq!(machine.problems().await, [NO_METER, ipp_usb::NOT_SERVED]);
+
+    machine.serve("PHBQD48213", 111, &["PHBQD48213"]).await;
+    machine.plug("1-3", "", UsbMachine::IPP_OVER_USB);
+    machine.plug("1-4", "", UsbMachine::IPP_OVER_USB);
+    machine.serve("", 222, &[""]).await;
+    assert_eq!(machine.problems().await, [NO_METER, "", ipp_usb::AMBIGUOUS, ipp_usb::AMBIGUOUS]);
 }
 
 #[tokio::test]
@@ -461,7 +462,7 @@ async fn real_cups_yields_only_the_queues_of_attached_printers() {
         write(&usb.join(port).join("serial"), serial);
     }
 
-    let found = find(&LocalSources { cups: cups.socket(), root, ..empty_sources(folder.path()) }).await;
+    let found = find_once(&LocalSources { cups: cups.socket(), root, ..empty_sources(folder.path()) }).await;
 
     let mut facts: Vec<_> = found
         .iter()

@@ -2,30 +2,31 @@
 //!
 //! It scans once per metering period, and when an operator asks to read one of these printers. No other node
 //! can read them, so they need no grant and have no failover. Their address is the node's own, with a port
-//! hashed from the printer's identifier; nothing is ever sent there. A printer that is also read over the
-//! network is not reported from here.
+//! hashed from the printer's key; nothing is ever sent there. `reports` decides what a scan reports.
+//!
+//! The printers' keys and identities are kept in a file, because a restart does not bring a printer's driver back.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+mod reports;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
-use ipnet::IpNet;
-use quire_cluster::{Cluster, LocalNode, clock};
-use quire_coordinator::identity::evidence::DeviceEvidence;
+use quire_cluster::{Cluster, LocalNode, clock, write_file_atomically};
+use quire_coordinator::hints::Hint;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
-use quire_device::local::{self, LocalPrinter, LocalSources};
-use quire_proto::convert;
-use quire_proto::id::{Epoch, UnitId};
-use quire_proto::input::HostPort;
-use quire_proto::reading::Via;
-use quire_proto::store::observation::What;
-use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Observation};
+use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_device::local::{self, LocalPrinterMemory, LocalSources};
+use quire_proto::store::FoundBy;
 use tokio_util::sync::CancellationToken;
 
-use crate::collector::shared::devices::may_contact;
+use self::reports::{CablePrinter, LocalScan};
 use crate::collector::shared::report::Reporter;
 use crate::collector::tasks::catch_panic;
+use crate::hints::hint_board;
+
+const MEMORY_FILE: &str = "local-printers.json";
 
 /// How often the task checks whether a scan is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,15 +36,38 @@ pub(crate) struct LocalPrinters {
     cluster: Cluster,
     reporter: Reporter,
     sources: LocalSources,
+    data_dir: PathBuf,
+    memory: LocalPrinterMemory,
+    /// The memory as its file has it.
+    stored: LocalPrinterMemory,
+    /// [`CablePrinter::since_ms`] of each printer of the last scan, by its key.
+    attached_since: BTreeMap<String, u64>,
 }
 
 impl LocalPrinters {
-    pub(crate) fn new(cluster: Cluster, reporter: Reporter) -> Self {
-        LocalPrinters { cluster, reporter, sources: LocalSources::default() }
+    pub(crate) fn new(cluster: Cluster, reporter: Reporter, data_dir: PathBuf) -> Self {
+        let stored = load_memory(&data_dir).unwrap_or_else(|error| {
+            tracing::warn!(
+                %error,
+                "cannot read the file `{MEMORY_FILE}` in the data directory, so an attached printer may be \
+                 listed twice: check `quire devices`"
+            );
+            LocalPrinterMemory::default()
+        });
+
+        LocalPrinters {
+            cluster,
+            reporter,
+            sources: LocalSources::default(),
+            data_dir,
+            memory: stored.clone(),
+            stored,
+            attached_since: BTreeMap::new(),
+        }
     }
 
     /// Runs until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let status = self.cluster.watch_status();
@@ -71,76 +95,74 @@ impl LocalPrinters {
                 && (is_due(scanned_at, &settings, &self.cluster.me().zone) || request_ms > served_request_ms)
             {
                 scanned_at = Some(clock::monotonic());
-                // Scan only once for each request: if the printer is gone, its row never shows it as answered.
+                // Scan only once for each request: a printer that is gone leaves it unanswered.
                 served_request_ms = served_request_ms.max(request_ms);
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    result = self.scan(&settings.discovery.exclude) => result?,
+                    result = self.scan(&settings) => result?,
                 }
             }
         }
     }
 
-    async fn scan(&self, exclude: &[IpNet]) -> Result<(), TableError> {
-        for found in
-            catch_panic("USB and parallel printers", local::find(&self.sources)).await.unwrap_or_default()
+    async fn scan(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        let finding = local::find(&self.sources, &mut self.memory);
+        let Some(printers) = catch_panic("USB and parallel printers", finding).await else { return Ok(()) };
+        self.store_memory().await?;
+
+        let at_ms = clock::now().0;
+        let before = std::mem::take(&mut self.attached_since);
+        let mut found = Vec::new();
+        for printer in printers {
+            let since_ms = before.get(&printer.key).map_or(at_ms, |since_ms| at_ms.min(*since_ms));
+            self.attached_since.insert(printer.key.clone(), since_ms);
+            found.push(CablePrinter { printer, since_ms });
+        }
+
+        let tables = self.cluster.view();
+        let report = LocalScan { tables: &tables, me: self.cluster.me(), settings, at_ms }.report(found)?;
+        self.reporter.report_all(report.observations);
+        for ip in report.former_ips {
+            hint_board(&self.cluster).learn(Hint::new(ip, FoundBy::Sweep), false);
+        }
+        Ok(())
+    }
+
+    /// Writes the memory if it has changed. After a failure, the next scan tries again.
+    async fn store_memory(&mut self) -> anyhow::Result<()> {
+        if self.memory == self.stored {
+            return Ok(());
+        }
+
+        let data_dir = self.data_dir.clone();
+        let json = serde_json::to_vec(&self.memory)?;
+        match tokio::task::spawn_blocking(move || write_file_atomically(&data_dir, MEMORY_FILE, &json))
+            .await?
         {
-            if !is_on_network(&self.cluster.view(), self.cluster.me(), exclude, &found)? {
-                let observation = observation(&self.reporter, self.cluster.me(), &found);
-                self.reporter.report(observation);
-            }
+            Ok(()) => self.stored.clone_from(&self.memory),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot update the file `{MEMORY_FILE}` in the data directory, so an attached printer may be \
+                 listed twice after a restart: check this node's disk"
+            ),
         }
         Ok(())
     }
 }
 
-/// Whether the printer is also read over the network, which gives more data than a cable. A report from here would
-/// stop those reads until a sweep finds it again. So the cable counts only once the device has left the reports.
-fn is_on_network(
-    tables: &(impl TableRead + ?Sized),
-    me: &LocalNode,
-    exclude: &[IpNet],
-    found: &LocalPrinter,
-) -> Result<bool, TableError> {
-    let evidence = DeviceEvidence::new(&found.reading.facts, &me.zone, "");
-    for key in evidence.strong_keys() {
-        let key_row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
-        if key_row.common {
-            // A key that so many machines share identifies none of them.
-            continue;
-        }
-
-        for face in &key_row.faces {
-            let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
-            let device: DeviceRow = tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
-
-            let vendor_matches =
-                face.vendor.is_none() || evidence.vendor.is_none() || face.vendor == evidence.vendor;
-            let is_planned = tables.get(Table::Units, device.unit.as_bytes())?.is_some();
-            let is_read = is_planned && device.expired_at_ms == 0 && may_contact(&device.address, exclude);
-            let came_by_network =
-                convert::decode(&device.reading).is_ok_and(|reading| !reading.via.contains(&Via::Usb));
-            if vendor_matches && is_read && came_by_network {
-                return Ok(true);
-            }
-        }
+fn load_memory(data_dir: &Path) -> io::Result<LocalPrinterMemory> {
+    match fs::read(data_dir.join(MEMORY_FILE)) {
+        Ok(json) => Ok(serde_json::from_slice(&json)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LocalPrinterMemory::default()),
+        Err(error) => Err(error),
     }
-    Ok(false)
 }
 
 /// The time of the latest unanswered request to read a local printer, or 0 if there is none.
-fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Result<u64, TableError> {
-    let (unit, _) = synthetic_address(me, "");
-    let mut last = 0;
-    if let Some(prefix) = unit.prefix() {
-        rows::devices_in(tables, unit.zone(), prefix, |device| {
-            if device.asked_at_ms > device.metered_at_ms {
-                last = last.max(device.asked_at_ms);
-            }
-            true
-        })?;
-    }
-    Ok(last)
+fn last_read_request(tables: &impl TableRead, me: &LocalNode) -> Result<u64, TableError> {
+    let devices = reports::devices_at_node(tables, me)?;
+    let unanswered = devices.iter().filter(|device| device.asked_at_ms > device.metered_at_ms);
+    Ok(unanswered.map(|device| device.asked_at_ms).max().unwrap_or(0))
 }
 
 fn is_due(scanned_at: Option<std::time::Instant>, settings: &Settings, zone: &str) -> bool {
@@ -149,145 +171,28 @@ fn is_due(scanned_at: Option<std::time::Instant>, settings: &Settings, zone: &st
         && settings.discovery.rules.of_zone(zone).read_hours(&settings.metering.hours).contains(clock::now())
 }
 
-fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Observation {
-    let (unit, address) = synthetic_address(me, &found.key);
-    let what = What::Reading(convert::encode(&found.reading));
-    let base = reporter.observation(unit.as_str(), Epoch(0), address, Some(0), what);
-    Observation { local: true, ..base }
-}
-
-/// The unit of a node's local printers, which holds only the node's address, and the address given to the printer with
-/// this key.
-fn synthetic_address(me: &LocalNode, key: &str) -> (UnitId, SocketAddr) {
-    let host = HostPort::split(&me.address).bare_host();
-
-    // All nodes that are known by a host name use the loopback address. So unless the key is a serial number, the
-    // node's id is added to tell their printers apart.
-    let own_ip: Option<IpAddr> = host.parse().ok();
-    let key = match own_ip {
-        None if !key.starts_with("serial:") => format!("{key}@{}", me.id.0),
-        _ => key.to_owned(),
-    };
-    let ip = own_ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-
-    // FNV-1a, folded to the ports above the well-known ones.
-    let hash =
-        key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let port = 1024 + u16::try_from(hash % 64_000).unwrap_or(0);
-    (UnitId::new(&me.zone, IpNet::from(ip)), SocketAddr::new(ip, port))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::net::SocketAddr;
 
     use bytes::Bytes;
     use prost::Message as _;
     use quire_cluster::StartOptions;
-    use quire_coordinator::store::tables::MemoryTables;
-    use quire_proto::id::NodeId;
-    use quire_proto::reading::{Facts, Reading};
+    use quire_proto::convert;
+    use quire_proto::reading::{Facts, Reading, Via};
     use quire_proto::store::command::Kind;
+    use quire_proto::store::observation::What;
     use quire_proto::store::outcome::Result as Answer;
-    use quire_proto::store::{Claim, Grant, Plan, Record, UnitRow};
+    use quire_proto::store::{Claim, Grant, Observation, Plan, Record};
 
     use super::*;
 
     const NET: &str = "10.0.0.0/24";
     const UNIT: &str = "any:10.0.0.0/24";
 
-    fn me(zone: &str, address: &str) -> LocalNode {
-        LocalNode {
-            id: NodeId(1),
-            name: "n1".to_owned(),
-            zone: zone.to_owned(),
-            address: address.to_owned(),
-            listen: "127.0.0.1:7440".parse().unwrap(),
-            witness: false,
-            vote: quire_cluster::VoteOption::Auto,
-            cluster_id: bytes::Bytes::new(),
-            cluster_name: String::new(),
-            incarnation: bytes::Bytes::new(),
-        }
-    }
-
-    #[test]
-    fn local_printer_gets_the_nodes_ip_and_a_stable_port_of_its_own_as_address() {
-        let (unit, at) = synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A");
-        assert_eq!((unit.as_str(), at.ip().to_string()), ("hq:10.0.0.11/32", "10.0.0.11".to_owned()));
-
-        assert_eq!(
-            synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A").1,
-            at,
-            "the same on every scan"
-        );
-        assert_ne!(synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:B").1, at);
-
-        assert_eq!(synthetic_address(&me("hq", "[fd00::1]:7440"), "x").0.as_str(), "hq:fd00::1/128");
-        assert!(synthetic_address(&me("hq", "vm1.example:7440"), "x").1.ip().is_loopback());
-    }
-
-    #[test]
-    fn local_printers_without_serials_get_different_addresses_on_different_nodes() {
-        let at =
-            |id, key| synthetic_address(&LocalNode { id: NodeId(id), ..me("hq", "vm.example:7440") }, key).1;
-
-        assert_ne!(at(1, "usb:1-2"), at(2, "usb:1-2"));
-        assert_eq!(at(1, "serial:A"), at(2, "serial:A"), "it was plugged in elsewhere");
-    }
-
     fn reading(vendor: &str, serial: &str, via: Via) -> Reading {
         let facts = Facts { vendor: Some(vendor.into()), serial: Some(serial.into()), ..Facts::default() };
         Reading { facts: facts.into(), via: vec![via], ..Reading::default() }
-    }
-
-    /// `is_on_network` for a USB printer of `vendor` that has the serial number of an HP read by SNMP. `change` edits
-    /// the rows of that HP first.
-    fn is_on_network_after(vendor: &str, change: fn(&mut DeviceRow, &mut KeyRow)) -> bool {
-        let snmp_reading = reading("HP", "CNB1234567", Via::SnmpV2c);
-        let mut device = DeviceRow {
-            unit: UNIT.into(),
-            address: "10.0.0.5:161".into(),
-            reading: convert::encode(&snmp_reading),
-            ..DeviceRow::default()
-        };
-        let mut key = KeyRow { faces: vec!["face".into()], ..KeyRow::default() };
-        change(&mut device, &mut key);
-
-        let face = FaceRow { device: "device".into(), vendor: Some("hp".into()), ..FaceRow::default() };
-        let rows = [
-            (Table::Units, UNIT, UnitRow::default().encode_to_vec()),
-            (Table::Devices, "device", device.encode_to_vec()),
-            (Table::Faces, "face", face.encode_to_vec()),
-            (Table::Keys, "serial:CNB1234567", key.encode_to_vec()),
-        ];
-        let mut tables = MemoryTables::default();
-        tables.commit(rows.into_iter().map(|(table, key, row)| (table, key.into(), Some(row.into()))));
-
-        let found = LocalPrinter { key: String::new(), reading: reading(vendor, "CNB1234567", Via::Usb) };
-        let exclude = ["10.0.0.6/32".parse().unwrap()];
-        is_on_network(&tables, &me("hq", "10.0.0.11:7440"), &exclude, &found).unwrap()
-    }
-
-    #[test]
-    fn usb_printer_counts_as_networked_only_while_the_same_device_is_read_by_network() {
-        assert!(is_on_network_after("HP", |_, _| {}));
-        assert!(!is_on_network_after("Kyocera", |_, _| {}), "another maker's number");
-        assert!(!is_on_network_after("HP", |_, key| key.common = true));
-        assert!(
-            !is_on_network_after("HP", |device, _| device.unit = "any:10.9.0.0/24".into()),
-            "no plan has it"
-        );
-        assert!(
-            !is_on_network_after("HP", |device, _| device.address = "10.0.0.6:161".into()),
-            "it is excluded"
-        );
-        assert!(!is_on_network_after("HP", |device, _| device.expired_at_ms = 1));
-
-        let cable = |device: &mut DeviceRow, _: &mut KeyRow| {
-            device.reading = convert::encode(&reading("HP", "CNB1234567", Via::Usb));
-        };
-        assert!(!is_on_network_after("HP", cable), "it was on a cable last");
     }
 
     /// Creates the sysfs files of a USB printer.
@@ -304,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn usb_scan_skips_a_printer_that_is_read_over_the_network() {
+    async fn usb_scan_skips_a_printer_that_is_read_over_the_network_and_stores_its_memory() {
         let dir = tempfile::TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");
@@ -342,8 +247,10 @@ mod tests {
         let ipp_usb = dir.path().join("no-ipp-usb");
         let sources = LocalSources { cups, cups_port: None, ipp_usb, root };
         let (reporter, _) = Reporter::new(std::sync::Arc::new(cluster.clone()));
+        let new_task = || LocalPrinters::new(cluster.clone(), reporter.clone(), dir.path().to_owned());
+        let mut task = LocalPrinters { sources, ..new_task() };
 
-        LocalPrinters { cluster: cluster.clone(), reporter, sources }.scan(&[]).await.unwrap();
+        task.scan(&Settings::default()).await.unwrap();
 
         let spooled = cluster.spool().peek(9).unwrap();
         let serial = |stored: Bytes| match Observation::decode(stored).unwrap().what {
@@ -352,6 +259,8 @@ mod tests {
         };
         let serials: Vec<Option<String>> = spooled.into_iter().map(serial).collect();
         assert_eq!(serials, [Some("CNB7654321".to_owned())]);
+        assert_ne!(task.memory, LocalPrinterMemory::default());
+        assert_eq!(new_task().memory, task.memory);
         cluster.shutdown().await;
     }
 }

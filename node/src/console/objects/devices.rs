@@ -69,7 +69,7 @@ pub(crate) struct DeviceObject {
     /// How its address was found: `sweep`, `router`, `trap`, `mdns`, `wsd` or `local`; after a missed read also `credential`,
     /// `dns`, `mac` or `range`.
     found_by: &'static str,
-    /// Why its web server cannot be read over TLS, and what to change on the device.
+    /// Why its web server cannot be read over TLS, or why no meter can be read over its cable, and what to do.
     web_problem: Option<String>,
     /// The name, version and error of a profile that failed in its latest read.
     profile_error: Option<String>,
