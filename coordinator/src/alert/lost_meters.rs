@@ -27,6 +27,8 @@ const MAX_CLEARED_SINGLY: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MeterLossCause {
     Printer,
+    /// It is read over its USB or parallel cable.
+    Cable,
     WebServer,
     /// Only nodes that are not working get them.
     Access,
@@ -36,8 +38,10 @@ enum MeterLossCause {
 
 impl MeterLossCause {
     fn of(device: &DeviceRow, loss: &MeterLoss, results: &[NodeReach]) -> MeterLossCause {
-        let is_attached = convert::decode(&device.reading).is_ok_and(|it| it.via.contains(&Via::Usb));
-        if is_attached || !lacks_web_meter(device) {
+        if convert::decode(&device.reading).is_ok_and(|it| it.via.contains(&Via::Usb)) {
+            return Self::Cable;
+        }
+        if !lacks_web_meter(device) {
             return if includes_last_reader(loss) { Self::Printer } else { Self::PrinterOrAccess };
         }
 
@@ -57,6 +61,10 @@ impl MeterLossCause {
             Self::Printer => (
                 format!("the printer no longer reports {meters}"),
                 "Check whether its firmware or its SNMP settings were changed, or its profile fails",
+            ),
+            Self::Cable => (
+                format!("it is read over its cable, which does not give {meters}"),
+                "Check its network connection if it had one, and otherwise that ipp-usb runs on its machine",
             ),
             Self::WebServer => (
                 format!("its web server no longer gives {meters} to any node"),
@@ -109,7 +117,7 @@ impl<T: TableRead + ?Sized> MeterLosses<'_, T> {
         let results = lost_meters::reach_results(self.tables, device)?;
         let cause = MeterLossCause::of(device, &loss, &results);
         let due_at_ms = match cause {
-            MeterLossCause::Printer => loss.confirmed_at_ms,
+            MeterLossCause::Printer | MeterLossCause::Cable => loss.confirmed_at_ms,
             MeterLossCause::WebServer | MeterLossCause::WebServerOrAccess => loss.overdue_at_ms,
             _ if self.has_better_reader(device, &results)? => loss.overdue_at_ms,
             MeterLossCause::Access | MeterLossCause::PrinterOrAccess => loss.confirmed_at_ms,

@@ -160,6 +160,14 @@ catalogue! {
             "Values that only those pages have may be missing.",
             Customer("Check the devices that are listed under Support in the collector's console."),
         );
+    cable_meters_unreadable(devices, ids):
+        "no meter can be read over the cable of {devices}: {ids} (`quire device show ID`)"
+        => Finding(
+            "No meter can be read from {devices} on a collector's own ports",
+            "Their pages are not counted.",
+            Dealer("Type in their meters, or ask the customer's IT for the fix under Support in the \
+                    collector's console."),
+        );
     no_networks(): "they set neither networks nor `hops`: nothing is searched"
         => NO_NETWORKS;
     no_settings(): "none were applied: nothing is searched"

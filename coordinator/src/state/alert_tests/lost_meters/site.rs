@@ -44,6 +44,7 @@ pub(super) struct MeteredSite {
     /// For the nodes 1 to 3.
     pub(super) access: [SourceState; 3],
     pub(super) has_total: bool,
+    pub(super) is_on_cable: bool,
     pub(super) read_method: u32,
     pub(super) firmware: &'static str,
     pub(super) dead: Option<u64>,
@@ -82,6 +83,7 @@ impl MeteredSite {
             source,
             access: [SourceState::Open; 3],
             has_total: true,
+            is_on_cable: false,
             read_method: 7,
             firmware: "1.0",
             dead: None,
@@ -168,6 +170,7 @@ impl MeteredSite {
         reading.facts.model = Some("M605".into());
         reading.facts.serial = Some(format!("CNB100{host}"));
         reading.facts.sys_descr = Some(self.firmware.into());
+        reading.via.extend(self.is_on_cable.then_some(quire_proto::reading::Via::Usb));
         reading.counters.total = self.has_total.then_some(1_000 + self.seq);
         if self.access[node as usize - 1] == SourceState::Open {
             reading.counters.mono = Some(600 + self.seq);
