@@ -16,6 +16,7 @@ pub mod tcp;
 pub mod traceroute;
 pub mod udp;
 pub mod update;
+pub mod usb;
 
 /// Rhai calls `hypot`, whose default version needs glibc 2.35. RHEL 9 has the same function as `hypotf64`.
 #[cfg(target_env = "gnu")]

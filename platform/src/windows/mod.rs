@@ -22,3 +22,4 @@ pub mod tcp;
 pub mod traceroute;
 pub mod udp;
 pub mod update;
+pub mod usb;
