@@ -11,7 +11,7 @@
 //!   (`web::ipp`). `web::http` is the only client that connects to a device's web server, one device at a
 //!   time. `web::browser` renders pages that need JavaScript, and loads everything through that client.
 //! - `script` runs profile scripts, such as those in `node/profiles/`, and `router` reads routers.
-//! - `local` finds printers attached to the node, and has an HTTP client of its own for CUPS.
+//! - `local` finds printers attached to the node, and has HTTP clients of its own for CUPS and for USB.
 //! - `learn` writes a profile from the meters on a printer's panel.
 //! - `disclosure` decides which of a printer's texts may leave the site.
 //!

@@ -355,6 +355,9 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: super::service::ServiceCommand,
     },
+    /// What quire-usb@.service runs
+    #[command(hide = true)]
+    UsbService,
     #[command(flatten)]
     Manual(quire_web::packaging::ManualCommand),
 }

@@ -99,6 +99,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, output, log_format, command } = arguments;
     match command {
         CliCommand::Service { command } => service::run(command, log_format),
+        CliCommand::UsbService => {
+            crate::telemetry::init(log_format, "warn");
+            Ok(output::line(&quire_device::local::usb_service_reply()?)?)
+        }
         CliCommand::Node(node) => {
             crate::telemetry::init(log_format, NODE_LOG_FILTER);
             node::run(&args::require_data_dir(data_dir)?, *node)

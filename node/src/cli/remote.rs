@@ -124,6 +124,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         | CliCommand::Join(_)
         | CliCommand::Manual(_)
         | CliCommand::Service { .. }
+        | CliCommand::UsbService
         | CliCommand::LoginLink(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor

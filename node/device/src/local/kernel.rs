@@ -16,6 +16,9 @@ const PRINTER_CLASS: u8 = 0x07;
 const VENDOR_CLASS: u8 = 0xff;
 /// Class, subclass and protocol of IPP over USB: the standard's, and those of some HP models.
 const IPP_INTERFACES: [[u8; 3]; 2] = [[PRINTER_CLASS, 1, 4], [VENDOR_CLASS, 9, 1]];
+/// The interface on which a printer with [`HP_VENDOR_ID`] serves its LEDM pages.
+const LEDM_INTERFACE: [u8; 3] = [VENDOR_CLASS, 4, 1];
+const HP_VENDOR_ID: &str = "03f0";
 
 /// A device on a port, and what one scan has learned of it.
 #[derive(Clone, Debug, Default)]
@@ -24,12 +27,14 @@ pub(super) struct PortDevice {
     pub(super) port: String,
     /// Empty on a parallel port.
     pub(super) usb: UsbStrings,
-    /// Empty unless the driver usblp has the printer, which it loses to ipp-usb, and to CUPS with some jobs.
+    /// The kernel has it only while the driver usblp has the printer. ipp-usb takes that away, as does CUPS with some jobs.
     pub(super) ieee1284: LocalPrinterId,
     /// It has only interfaces of its vendor's own, and may be anything.
     pub(super) is_vendor_class: bool,
     /// Whether its USB descriptors offer IPP over USB; `None` if they cannot be read.
     pub(super) offers_ipp: Option<bool>,
+    /// It is an HP with an interface for its pages.
+    pub(super) offers_ledm: bool,
     /// What the printer reports by IPP and on its web pages.
     pub(super) answer: Option<Reading>,
     /// Why it has no `answer` although it offers one, and what to do.
@@ -117,6 +122,7 @@ fn usb_device(bus: &Path, name: &str, names: &[String]) -> Option<PortDevice> {
     let mut classes: Vec<u8> = settings.iter().flatten().map(|setting| setting[0]).collect();
     classes
         .extend(of_interfaces("bInterfaceClass").iter().filter_map(|hex| u8::from_str_radix(hex, 16).ok()));
+    let has_ledm_interface = settings.iter().flatten().any(|setting| *setting == LEDM_INTERFACE);
     let offers_ipp = settings.map(|settings| IPP_INTERFACES.iter().any(|ipp| settings.contains(ipp)));
     let is_printer = classes.contains(&PRINTER_CLASS) || offers_ipp == Some(true);
     if !is_printer && !classes.contains(&VENDOR_CLASS) {
@@ -138,6 +144,7 @@ fn usb_device(bus: &Path, name: &str, names: &[String]) -> Option<PortDevice> {
     let ieee1284 = LocalPrinterId::from_ieee1284(&id, port.clone());
 
     Some(PortDevice {
+        offers_ledm: is_printer && has_ledm_interface && usb.vendor_id == HP_VENDOR_ID,
         port,
         usb,
         ieee1284,

@@ -1,10 +1,10 @@
 //! Printers attached to the node by USB or a parallel port, found through CUPS, ipp-usb and the kernel's
 //! files, or on Windows through the spooler.
 //!
-//! The entry point is [`find`], with the [`LocalSources`] to consult. `kernel` lists the devices, `ipp_usb` reads those
-//! that answer, `memory` gives each its identity, and `queues` adds what `cups` knows of them.
+//! The entry point is [`find`], with the [`LocalSources`] to consult. `kernel` lists the devices, `service` and
+//! `ipp_usb` read those that answer, `memory` gives each its identity, and `queues` adds what `cups` knows of them.
 //!
-//! This folder queries only services on this machine, and only reads files. It never opens a printer's device file:
+//! The node queries only services on this machine, and only reads files. Nothing here opens a printer's print channel:
 //! anything written there is printed, and reading it takes the printer away from a program that is printing.
 
 mod cups;
@@ -13,6 +13,7 @@ mod ipp_usb;
 mod kernel;
 mod memory;
 mod queues;
+mod service;
 mod spooler;
 
 use std::path::PathBuf;
@@ -20,6 +21,8 @@ use std::path::PathBuf;
 use quire_proto::reading::Reading;
 
 pub use memory::LocalPrinterMemory;
+pub(crate) use service::fuzz_usb_response;
+pub use service::usb_service_reply;
 
 const NO_METER: &str = "Quire cannot read a meter of this printer over its cable. Connect it to the network, or type in its \
     meters in the Web Admin.";
@@ -36,6 +39,8 @@ pub struct LocalSources {
     pub cups_port: Option<u16>,
     /// The directory in which ipp-usb records each printer's port (ipp-usb(8), FILES).
     pub ipp_usb: PathBuf,
+    /// The socket of the service `quire-usb`.
+    pub usb_service: PathBuf,
     /// The directory that contains `sys` and `proc`.
     pub root: PathBuf,
 }
@@ -50,6 +55,7 @@ impl Default for LocalSources {
                 .unwrap_or_else(|| "/run/cups/cups.sock".into()),
             cups_port: Some(631),
             ipp_usb: "/var/ipp-usb/dev".into(),
+            usb_service: "/run/quire-usb.sock".into(),
             root: "/".into(),
         }
     }
@@ -99,6 +105,7 @@ async fn find_on_ports(sources: &LocalSources, memory: &mut LocalPrinterMemory) 
     queues::retain_printers(&mut devices, &queues);
     devices.truncate(MAX_PRINTERS);
 
+    service::read_all(&sources.usb_service, &mut devices).await;
     ipp_usb::read_all(&sources.ipp_usb, &mut devices).await;
 
     let attached = memory.identify(devices);

@@ -15,6 +15,7 @@ fn empty_sources(folder: &Path) -> LocalSources {
         cups: folder.join("no.sock"),
         cups_port: None,
         ipp_usb: folder.join("no-ipp-usb"),
+        usb_service: folder.join("no-usb.sock"),
         root: folder.join("no-root"),
     }
 }

@@ -49,6 +49,7 @@ pub use pages::DevicePages;
 pub use pages::PageRenderError;
 pub use request_log::RequestLog;
 pub use trace::{PageReport, PageRequest, PageTrace, RequestOutcome};
+pub(crate) use visit::parse_pages;
 
 /// Time limit for the pages and IPP requests of one device together.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);

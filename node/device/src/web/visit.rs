@@ -455,7 +455,7 @@ impl<'a> WebVisit<'a> {
 }
 
 /// Runs a family's parser on a blocking thread, because a malicious page can keep it busy for seconds.
-async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading {
+pub(crate) async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading {
     let parsing = tokio::task::spawn_blocking(move || {
         let mut builder = ReadingBuilder::default();
         (parser.parse)(&pages, &mut builder);

@@ -245,7 +245,8 @@ mod tests {
         plug(&root, "1-2", "CNB7654321");
         let cups = dir.path().join("no.sock");
         let ipp_usb = dir.path().join("no-ipp-usb");
-        let sources = LocalSources { cups, cups_port: None, ipp_usb, root };
+        let usb_service = dir.path().join("no-usb.sock");
+        let sources = LocalSources { cups, cups_port: None, ipp_usb, usb_service, root };
         let (reporter, _) = Reporter::new(std::sync::Arc::new(cluster.clone()));
         let new_task = || LocalPrinters::new(cluster.clone(), reporter.clone(), dir.path().to_owned());
         let mut task = LocalPrinters { sources, ..new_task() };

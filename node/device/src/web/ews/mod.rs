@@ -134,6 +134,11 @@ pub(crate) static PARSERS: [&EwsParser; 9] = [
     &samsung::SYNCTHRU_OLD,
 ];
 
+/// The one family that printers also serve on a USB interface of its own.
+pub(crate) fn hp_ledm() -> &'static EwsParser {
+    &hp::LEDM
+}
+
 /// The families that a brand is known to have.
 pub(crate) fn parsers_for(brand: &str) -> impl Iterator<Item = &'static EwsParser> {
     PARSERS.iter().copied().filter(move |parser| parser.brands.contains(&brand))

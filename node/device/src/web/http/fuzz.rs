@@ -10,8 +10,10 @@ fn access() -> HttpAccess {
     HttpAccess { ip: DEVICE_IP, ports: vec![80, 443, 8080, 9100, 515], login: None, pin: None }
 }
 
-/// Fuzzes the parsing of challenges and cookies, and the decoding of a page in any charset.
+/// Fuzzes the parsing of challenges, cookies and a response over USB, and the decoding of a page in any charset.
 pub fn headers(data: &[u8]) {
+    crate::local::fuzz_usb_response(data);
+
     let mut input = FuzzInput::new(data);
     let mut headers = HeaderMap::new();
     for _ in 0..input.below(4) {
