@@ -53,8 +53,12 @@ for name in quire quire-admin; do
         grep -q '"jemalloc"' quire-[0-9]*.cdx.json || fail "the SBOM of quire lacks jemalloc"
         [ -z "$release" ] || grep -qaF '<jemalloc>' "$program" || fail "quire lacks jemalloc: build it with \`make build\`"
         cmp "$tree/usr/lib/systemd/system/quire-updater.service" "$root/deploy/quire-updater.service"
-        for unit in quire quire-updater; do
-            grep -qF "$unit.service" "$tree/DEBIAN/prerm" || fail "the removal of $package does not stop $unit.service"
+        for units in "$tree/usr/lib/systemd/system" "$work/tarball/lib/systemd/system"; do
+            for unit in quire-usb.socket quire-usb@.service; do cmp "$units/$unit" "$root/deploy/usb/$unit"; done
+            [ ! -e "$units/quire-usb.service" ] || fail "$units has a quire-usb.service"
+        done
+        for unit in quire.service quire-updater.service quire-usb.socket; do
+            grep -qF "$unit" "$tree/DEBIAN/prerm" || fail "the removal of $package does not stop $unit"
         done
     fi
 

@@ -35,7 +35,7 @@ done
 if [ -n "${RELEASE_KEY:-}" ]; then
     deploy/dist/manifest.sh "$version" "$(uname -m)-linux" "$files" "$tree/bin/quire" "$files"/quire_*.deb
 fi
-install -D -m 644 -t "$tree/lib/systemd/system" deploy/quire{,-admin,-updater}.service
+install -D -m 644 -t "$tree/lib/systemd/system" deploy/quire{,-admin,-updater}.service deploy/usb/*
 # The packages set this in a new /etc/quire/*.env, which the tarball does not write. A line there overrides it.
 sed -i '/^EnvironmentFile=/i Environment=QUIRE_LOGIN=1' "$tree"/lib/systemd/system/quire{,-admin}.service
 install -D -m 644 deploy/quire.sysusers.conf "$tree/lib/sysusers.d/quire.conf"

@@ -42,6 +42,7 @@ if [ %{name} = quire ] && [ -e /var/lib/quire-updater/status.json ]; then
         exit 1
     fi
 fi
+if [ %{name} = quire ] && [ "$1" != 1 ] && [ ! -e /usr/lib/systemd/system/quire-usb.socket ]; then touch /run/quire-usb.enable; fi
 getent passwd %{name} >/dev/null ||
     useradd --system --user-group --no-create-home --home-dir /var/lib/%{name} --shell /usr/sbin/nologin %{name}
 
@@ -51,6 +52,11 @@ if [ "$1" = 1 ]; then systemctl --quiet enable %{units} || :; fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     if [ "$1" = 1 ]; then systemctl start %{units} || :; else systemctl try-restart %{units} || :; fi
+fi
+# The packages before 0.11.0 had no such unit, and an upgrade enables none.
+if [ %{name} = quire ] && [ -e /run/quire-usb.enable ]; then
+    rm /run/quire-usb.enable
+    systemctl --quiet enable --now quire-usb.socket || :
 fi
 
 %preun

@@ -17,9 +17,12 @@ rm -r "$work/tree/usr/share/lintian"
 mv "$work"/tree/usr/share/zsh/{vendor-completions,site-functions}
 install -D -m 600 -t "$work/tree/etc/quire" "$work/tree/usr/share/$name/$settings"
 
+# A template has no instance to enable or start.
+units=$(find "$work/tree/usr/lib/systemd/system" -type f -not -name '*@*' -printf '%f\n' | sort | xargs)
+
 rpmbuild --quiet -bb --dbpath "$work/db" --define "_topdir $work" --define "_binary_payload $payload" --define "tree $work/tree" \
     --define "program $name" --define "program_version $(dpkg-deb --field "$1" Version)" \
     --define "program_summary $(dpkg-deb --field "$1" Description | sed -n 1p)" \
-    --define "units $(cd "$work/tree/usr/lib/systemd/system" && echo *)" \
+    --define "units $units" \
     "$(dirname "${BASH_SOURCE[0]}")/quire.spec"
 cp "$work"/RPMS/*/*.rpm "$2"

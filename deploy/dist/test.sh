@@ -186,7 +186,9 @@ remove_package() {
         apt_on "$node" "$action quire"
         ! on "$node" systemctl --quiet is-active quire || fail "the node still runs after $action"
         on "$node" test ! -e /usr/bin/quire -a -e /var/lib/quire/node.json || fail "$action left the program, or took the data"
+        on "$node" test ! -e /run/quire-usb.sock || fail "$action left the socket for USB printers"
         install_package "$node"
+        on "$node" test -S /run/quire-usb.sock || fail "the socket for USB printers is missing after $action and a new installation"
         await "the node to return after $action" all_alive "$node"
         lists_printers "$node" quire >/dev/null
     done
