@@ -1,4 +1,4 @@
-//! The finding for a machine that is still read, but without a meter that its bill needs.
+//! The finding for a machine that is read, but without a meter that its bill needs: it has lost one, or gives none over its cable.
 //!
 //! It follows from the readings, so it also covers sites of earlier releases, and those that have turned their alerts off.
 
@@ -7,6 +7,7 @@ use quire_coordinator::metering::lost_meters::{BILLED, OVERDUE_AFTER_MS};
 use quire_coordinator::metering::meters;
 use quire_proto::convert;
 use quire_proto::id::Millis;
+use quire_proto::reading::Via;
 use quire_proto::store::Meter;
 
 use crate::billing::calendar::SitePeriod;
@@ -17,14 +18,16 @@ use crate::model::{period, tally};
 use crate::store::AdminStore;
 
 /// The managed devices that are billed at the site `$1`, each with its last typed meter up to `$2`.
-const DEVICES_SQL: &str = "SELECT d.id, d.vendor, d.model, d.serial, e.equipment_id, d.metered_at_ms, d.meters, d.reading,
-        a.device AS alerted,
+const DEVICES_SQL: &str = "SELECT d.id, d.vendor, d.model, d.serial, e.equipment_id, d.first_seen_ms, d.metered_at_ms, d.meters,
+        d.reading, a.device AS alerted,
         (SELECT max(t.at_ms) FROM typed_meters t WHERE t.site = d.site AND t.device = d.id AND t.at_ms <= $2) AS typed_ms
     FROM devices d
     LEFT JOIN (SELECT DISTINCT device FROM alerts WHERE site = $1 AND open = 1 AND name = 'meters lost') a ON a.device = d.id
     LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
     WHERE d.site = $1 AND d.expired_at_ms = 0 AND coalesce(e.managed, 1) = 1
         AND NOT EXISTS (SELECT 1 FROM machine_sources m WHERE m.site = d.site AND m.device = d.id AND m.role <> 0)";
+
+const NO_TOTAL_BY_CABLE: &str = "The machine is attached by a cable, and gives no meter over it. Only meters that are typed in are billed.";
 
 #[derive(sqlx::FromRow)]
 struct MeteredRow {
@@ -33,6 +36,7 @@ struct MeteredRow {
     model: Option<String>,
     serial: Option<String>,
     equipment_id: Option<String>,
+    first_seen_ms: i64,
     metered_at_ms: i64,
     meters: Vec<u8>,
     reading: Vec<u8>,
@@ -41,7 +45,7 @@ struct MeteredRow {
     typed_ms: Option<i64>,
 }
 
-/// A machine that has lost a billed meter.
+/// A machine that is read without a billed meter.
 pub(super) struct LostMeterFinding {
     pub(super) device: String,
     pub(super) title: String,
@@ -63,7 +67,12 @@ pub(super) async fn findings(
     let mut findings = Vec::new();
     while let Some(row) = rows.try_next().await? {
         let lost = lost_meters(&row, open);
-        let Some(last_ms) = lost.iter().map(|meter| meter.at_ms).min() else { continue };
+        let (last_ms, what) = match lost.iter().map(|meter| meter.at_ms).min() {
+            Some(last_ms) => (last_ms, describe(&lost, &period::long_day(Millis(last_ms), &store.zone()))),
+            None if has_no_total_by_cable(&row, open) => (0, NO_TOTAL_BY_CABLE.to_owned()),
+            None => continue,
+        };
+
         let typed_ms = row.typed_ms.map_or(0, uint);
         if typed_ms > last_ms && typed_ms + MAX_TYPED_AGE_MS >= cutoff.0 {
             continue;
@@ -72,7 +81,7 @@ pub(super) async fn findings(
         let fallback = row.serial.as_ref().unwrap_or(&row.id);
         findings.push(LostMeterFinding {
             title: device_title(row.vendor.as_deref(), row.model.as_deref(), fallback),
-            what: describe(&lost, &period::long_day(Millis(last_ms), &store.zone())),
+            what,
             device: row.id,
             serial: row.serial,
             equipment_id: row.equipment_id,
@@ -105,6 +114,13 @@ fn lost_meters(row: &MeteredRow, open: &SitePeriod) -> Vec<Meter> {
     let values = meters::fields(&convert::decode(&row.reading).unwrap_or_default().counters);
     lost.retain(|meter| values.iter().any(|(field, value)| *field == meter.field && value.is_none()));
     lost
+}
+
+/// Whether the machine is attached to a node, was known in this period, and has never given a total.
+fn has_no_total_by_cable(row: &MeteredRow, open: &SitePeriod) -> bool {
+    let has_total = || tally::decode_meters(&row.meters).iter().any(|meter| meter.field == "total");
+    let is_attached = || convert::decode(&row.reading).is_ok_and(|reading| reading.via.contains(&Via::Usb));
+    uint(row.first_seen_ms) < open.period.to.0 && !has_total() && is_attached()
 }
 
 fn describe(lost: &[Meter], last_day: &str) -> String {

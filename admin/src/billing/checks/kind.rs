@@ -31,7 +31,7 @@ pub enum CheckKind {
     Unproven,
     /// Its mono and colour meters were exchanged or learned again, so earlier pages may be wrong.
     Relearned,
-    /// It is read, but without a billed meter that it had.
+    /// It is read, but without a billed meter that it had, or over a cable that gives none.
     Lost,
     /// Its customer has imported machines, and no import or user has assigned this one to the dealer. Accepting this says that it is billed.
     Unnamed,

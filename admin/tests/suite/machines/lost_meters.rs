@@ -1,6 +1,7 @@
 //! Tests of the finding for a machine that is read without a billed meter.
 
 use quire_admin::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
+use quire_proto::reading::Via;
 
 use super::*;
 
@@ -54,4 +55,20 @@ async fn lost_total_is_a_finding_on_every_bill_and_a_lost_split_on_the_first() {
     while world.end_month("2024-01-05").await {}
     let [line] = &lost(&world, "2024-01-20").await[..] else { panic!("not one finding") };
     assert!(line.accepted_by.is_none() && line.what.contains("its total was last read"), "{line:?}");
+}
+
+#[apply(test_on_both)]
+async fn printer_without_a_meter_on_its_cable_is_a_finding_until_one_is_typed() {
+    let mut world = BillingFixture::new().await;
+    let by = |via: Via, total: Option<u64>| Reading { via: vec![via], ..reading(total, None) };
+    world.send_reading("2023-12-08", "cable", &by(Via::Usb, None)).await;
+    world.send_reading("2023-12-08", "metered", &by(Via::Usb, Some(1_000))).await;
+    world.send_reading("2023-12-08", "network", &by(Via::Ipp, None)).await;
+
+    let [line] = &lost(&world, "2023-12-09").await[..] else { panic!("not one finding") };
+    assert!(line.device == "cable" && line.what.contains("gives no meter over it"), "{line:?}");
+
+    world.type_total("2023-12-10", "cable", "2023-12-09", 700).await.unwrap();
+    assert!(lost(&world, "2023-12-11").await.is_empty());
+    assert_eq!(lost(&world, "2023-12-28").await.len(), 1, "the typed meter is too old for the bill");
 }
