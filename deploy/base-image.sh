@@ -6,9 +6,7 @@
 #     base-image.sh --chromium [12|13]    quire-chromium:12, that machine with Chromium
 #     base-image.sh --cloud-init [12|13]  quire-cloud-init:12, that machine with cloud-init, which reads only a local directory
 #
-# It takes the mirrors, proxy and options that apt has on this machine and names none itself. It does nothing when
-# the image is there (`--force` makes it anew). It must never change the machine's own packages beyond installing
-# mmdebstrap when that is missing.
+# It does nothing when the image is there (`--force` makes it anew).
 set -euo pipefail
 
 kind=base release=12 force=
@@ -33,34 +31,8 @@ if [ -z "$force" ] && docker image inspect "$image" >/dev/null 2>&1; then
     exit 0
 fi
 
-as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
-
 work=$(mktemp -d)
-trap 'as_root rm -rf "$work"' EXIT
-
-if ! command -v mmdebstrap >/dev/null; then
-    as_root apt-get update -q >&2
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mmdebstrap >&2
-fi
-
-# Every configured archive of Debian, its updates and its security fixes, for this suite; other archives stay out.
-sources() {
-    # shellcheck disable=SC2016  # apt expands these
-    apt-get indextargets --format 'deb $(REPO_URI) $(CODENAME) $(COMPONENT)' 'Identifier: Packages' |
-        sed -E "s/ (bookworm|trixie)([ -])/ $suite\2/" | sort -u | grep -E " ($suite|$suite-updates|$suite-security) main$" || true
-}
-sources >"$work/sources.list"
-if ! grep -q " $suite main$" "$work/sources.list"; then
-    as_root apt-get update -q >&2
-    sources >"$work/sources.list"
-fi
-grep -q " $suite main$" "$work/sources.list" || {
-    echo "apt on this machine has no archive of Debian $suite: the base image cannot be made" >&2
-    exit 1
-}
-
-# The proxy and the date checks of this machine (a dated mirror needs them), not its caches and hooks.
-apt-config dump Acquire | grep -iE '::(Proxy|Check-Date|Check-Valid-Until|Retries)' >"$work/apt.conf" || true
+trap 'rm -rf "$work"' EXIT
 
 hooks=()
 if [ "$kind" = cloud-init ]; then
@@ -71,13 +43,7 @@ if [ "$kind" = cloud-init ]; then
         --customize-hook='rm -f "$1"/etc/apt/sources.list "$1"/etc/apt/sources.list.d/*')
 fi
 
-# shellcheck disable=SC2016  # the hook's own shell expands $1
-as_root mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
-    --aptopt="$work/apt.conf" \
-    --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
-    --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
-    --customize-hook='rm -f "$1/etc/apt/apt.conf.d/99mmdebstrap"' "${hooks[@]}" \
-    "$suite" "$work/root.tar" "$work/sources.list"
+"$(dirname "${BASH_SOURCE[0]}")/debian-root.sh" "$suite" "$work/root.tar" --include="$packages" "${hooks[@]}"
 
 docker import --change 'CMD ["/bin/bash"]' "$work/root.tar" "$image" >/dev/null
 echo "$image"
