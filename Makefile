@@ -48,6 +48,7 @@ test-full: export QUIRE_FULL_BUILD = 1
 test-full: export QUIRE_JEMALLOC = 1
 test-full: ## before a release: lint and every test, with PostgreSQL, the simulation and all end-to-end tests
 	@deploy/setup.sh test-full
+	@deploy/setup.sh usb-test
 	@tests/lint.sh
 	@tests/run.sh --build
 	@tests/run.sh --quick

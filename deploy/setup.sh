@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what one of the Makefile's targets needs:
 #
-#     setup.sh [--packages] build|dist|dist-test|lint|manual|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
+#     setup.sh [--packages] build|dist|dist-test|lint|manual|test|test-full|usb-test|demo|bench|accidents|fuzz|windows|windows-test
 #
 # --packages installs only the system's packages, and needs no Rust.
 #
@@ -25,6 +25,8 @@ test=(chromium chromium-headless-shell snmpd openssl iproute2 libfaketime xz-uti
 full=(snmp cups-daemon cups-client cups-ipp-utils avahi-daemon wsdd postgresql pgbouncer nftables prometheus)
 # Proxies, an ACME server, an OpenID provider and a syslog server.
 full+=(tinyproxy-bin nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3 rsyslog)
+# What makes and boots the guest for USB printers. CI does not run it, so this is apart from `full`.
+usb_test=(qemu-system-x86 mmdebstrap e2fsprogs)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 nftables libfaketime)
@@ -47,11 +49,12 @@ case "$target" in
     manual) wanted=(g++ python3-venv) ;;
     test) wanted=("${build[@]}") optional=("${test[@]}") ;;
     test-full) wanted=("${build[@]}") optional=("${dist[@]}" "${lint[@]}" "${test[@]}" "${full[@]}") ;;
+    usb-test) wanted=("${build[@]}") optional=("${usb_test[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
     windows) wanted=("${build[@]}" "${windows[@]}") ;;
     windows-test) wanted=("${build[@]}" "${windows[@]}" "${windows_test[@]}") ;;
-    *) echo "usage: $0 [--packages] build|dist|dist-test|lint|manual|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
+    *) echo "usage: $0 [--packages] build|dist|dist-test|lint|manual|test|test-full|usb-test|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
 esac
 
 [ -n "$only_packages" ] || command -v cargo >/dev/null || {

@@ -22,8 +22,8 @@ mapfile -t scripts < <(find deploy tests -name '*.sh' -not -path '*/target/*')
 if_installed shellcheck .ci/run deploy/dist/debian/post* deploy/dist/debian/*.preinst "${scripts[@]}"
 
 tests/python-setup.sh
-if_installed target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
-if_installed target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
+if_installed target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/usb tests/windows deploy/dist
+if_installed target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/usb tests/windows
 
 # The manual needs both tools.
 if_installed mdbook --version

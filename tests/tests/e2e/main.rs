@@ -76,6 +76,7 @@ mod template;
 mod topology;
 mod typed_input;
 mod upgrade;
+mod usb;
 mod usm_attempts;
 mod web_problem;
 mod without_snmp;
