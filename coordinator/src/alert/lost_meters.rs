@@ -7,9 +7,7 @@
 
 use std::sync::OnceLock;
 
-use quire_proto::convert;
 use quire_proto::id::NodeId;
-use quire_proto::reading::Via;
 use quire_proto::store::{AlertRow, DeviceRow, Meta, MeterLoss, NodeReach};
 
 use crate::condition::field::{DeviceField, Field};
@@ -38,7 +36,7 @@ enum MeterLossCause {
 
 impl MeterLossCause {
     fn of(device: &DeviceRow, loss: &MeterLoss, results: &[NodeReach]) -> MeterLossCause {
-        if convert::decode(&device.reading).is_ok_and(|it| it.via.contains(&Via::Usb)) {
+        if rows::is_from_cable(device) {
             return Self::Cable;
         }
         if !lacks_web_meter(device) {
@@ -117,7 +115,9 @@ impl<T: TableRead + ?Sized> MeterLosses<'_, T> {
         let results = lost_meters::reach_results(self.tables, device)?;
         let cause = MeterLossCause::of(device, &loss, &results);
         let due_at_ms = match cause {
-            MeterLossCause::Printer | MeterLossCause::Cable => loss.confirmed_at_ms,
+            MeterLossCause::Printer => loss.confirmed_at_ms,
+            // A printer is on its cable also while its network is down for some hours.
+            MeterLossCause::Cable => loss.overdue_at_ms,
             MeterLossCause::WebServer | MeterLossCause::WebServerOrAccess => loss.overdue_at_ms,
             _ if self.has_better_reader(device, &results)? => loss.overdue_at_ms,
             MeterLossCause::Access | MeterLossCause::PrinterOrAccess => loss.confirmed_at_ms,

@@ -178,7 +178,7 @@ fn record_strong_face(
 
     let IndexedFace { affected, is_alone } =
         index_evidence(tables, meta.cluster_version, &key, &face, &evidence, &stay)?;
-    let has_attached = attached::attach_other_serials(tables, &key, &evidence, other_serials)?;
+    let has_attached = attached::attach_other_serials(tables, node, &key, &evidence, other_serials)?;
     if is_new || has_attached || !is_alone || affected.len() > 1 {
         resolve_around(tables, meta, ids, &affected)?;
     }

@@ -7,13 +7,13 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use ipnet::IpNet;
-use quire_proto::address;
 use quire_proto::id::{DeviceId, NodeId, UnitId};
-use quire_proto::reading::Status;
+use quire_proto::reading::{Status, Via};
 use quire_proto::store::{
     AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, Timeline,
     UnitRow,
 };
+use quire_proto::{address, convert};
 
 use crate::network::topology::{ReachMap, SegmentLinks, SegmentReach};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt, key_after, prefix_end};
@@ -438,6 +438,16 @@ pub(crate) fn put_recorded_through(tables: &mut Overlay<'_>, node: NodeId, seq: 
 /// Whether a device must be hidden from the Web Admin. The row's `hidden` flag says whether that has taken effect.
 pub fn is_hidden(meta: &Meta, device: &DeviceRow) -> bool {
     is_hidden_address(meta, last_address(device))
+}
+
+/// Whether a device was last read over a node's USB or parallel cable.
+pub fn is_from_cable(device: &DeviceRow) -> bool {
+    convert::decode(&device.reading).is_ok_and(|reading| reading.via.contains(&Via::Usb))
+}
+
+/// Whether a device was last read over the cable of another node than this one.
+pub fn is_on_other_cable(device: &DeviceRow, node: u64) -> bool {
+    device.node != node && is_from_cable(device)
 }
 
 /// The key of an address in its zone.

@@ -4,9 +4,10 @@
 //! IPP, and which of them the node sees depends on the driver. From cluster version 18 on, the node reports the most
 //! reliable one and lists the others, so the printer keeps the device that was stored under any of them.
 
-use quire_proto::store::{FaceRow, KeyRow};
+use quire_proto::store::{DeviceRow, FaceRow, KeyRow};
 
 use crate::identity::evidence::{DeviceEvidence, serial_key};
+use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
 /// The key in [`Table::Keys`] that lists the faces attached to `face`.
@@ -28,9 +29,11 @@ pub(super) fn attach(tables: &mut Overlay<'_>, mut former: FaceRow, key: &str) -
 
 /// Attaches the faces that show a printer's `other_serials` to its face `key`. Returns whether there were any.
 ///
-/// A face is attached only once, because the printers of a series may all have one USB string.
+/// The printers of a series may all have one USB string. So a face is attached only once, and not while it is on another
+/// node's cable.
 pub(super) fn attach_other_serials(
     tables: &mut Overlay<'_>,
+    node: u64,
     key: &str,
     evidence: &DeviceEvidence,
     other_serials: &[String],
@@ -42,9 +45,11 @@ pub(super) fn attach_other_serials(
     for other_key in other_keys.filter(|other| evidence.serial.as_ref() != Some(other)) {
         let row: Option<KeyRow> = tables.row(Table::Keys, other_key.as_bytes())?;
         for face in row.filter(|row| !row.common).unwrap_or_default().faces {
-            let face: Option<FaceRow> = tables.row(Table::Faces, face.as_bytes())?;
-            if let Some(face) = face.filter(|face| face.attached.is_none() && evidence.may_be_of_vendor(face))
-            {
+            let Some(face) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { continue };
+            let device: DeviceRow = tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
+
+            let is_free = face.attached.is_none() && !rows::is_on_other_cable(&device, node);
+            if is_free && evidence.may_be_of_vendor(&face) {
                 attach(tables, face, key)?;
                 has_attached = true;
             }

@@ -26,7 +26,7 @@ pub(crate) fn candidate_row(
     tables: &Overlay<'_>,
     parsed: &ParsedObservation,
 ) -> Result<Option<Bytes>, TableError> {
-    if parsed.observation.facts_only {
+    if parsed.observation.facts_only || !parsed.observation.other_serials.is_empty() {
         return Ok(None);
     }
     let Some(view) = parsed.reading_view.as_ref() else { return Ok(None) };

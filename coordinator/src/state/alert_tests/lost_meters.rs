@@ -51,12 +51,14 @@ fn vanished_total_is_told() {
 }
 
 #[test]
-fn meter_that_is_lost_on_a_cable_is_blamed_on_the_network_or_ipp_usb() {
+fn meter_that_is_lost_on_a_cable_is_blamed_on_the_network_or_ipp_usb_after_three_days() {
     let mut site = MeteredSite::settled(1, OID);
     site.is_on_cable = true;
     site.has_total = false;
-    site.run(2 * HOUR);
+    site.run(60 * HOUR);
+    assert!(site.open_alerts().is_empty());
 
+    site.run(14 * HOUR);
     let what = site.alert().what;
     assert!(what.contains("over its cable, which does not give the meter total."), "{what}");
     assert!(what.contains("ipp-usb") && !what.contains("SNMP"), "{what}");

@@ -62,6 +62,19 @@ fn facts_from_the_cable_join_a_printer_that_is_stored_twice_and_leave_it_on_the_
 }
 
 #[test]
+fn printer_that_was_stored_twice_before_version_18_is_joined_by_its_next_reading() {
+    let mut state = StateFixture::new();
+    state.edit_meta(|meta| meta.cluster_version = VERSION_17);
+    submit(&mut state, &[reading_at(1, 1, USB_STRING, &[])]);
+    submit(&mut state, &[reading_at(2, 2, BY_IPP, &[]), reading_at(3, 2, BY_IPP, &[])]);
+    state.edit_meta(|meta| meta.cluster_version = VERSION_18);
+
+    submit(&mut state, &[reading_at(4, 2, BY_IPP, &[USB_STRING])]);
+
+    assert_eq!(state.devices().len(), 1);
+}
+
+#[test]
 fn usb_string_that_two_printers_share_does_not_join_them() {
     let mut state = StateFixture::new();
     state.edit_meta(|meta| meta.cluster_version = VERSION_18);

@@ -43,7 +43,11 @@ pub(super) async fn read_all(folder: &Path, devices: &mut [PortDevice]) {
     for (port, answer) in ports.into_iter().zip(answers) {
         let Some(answer) = answer else { continue };
         match find_owner(&printers, port, &answer) {
-            Some(owner) => devices[owner].answer = Some(answer),
+            Some(owner) => {
+                // Its LEDM pages may have given a meter that this answer lacks.
+                let earlier = devices[owner].answer.take().filter(|earlier| earlier.counters.total.is_some());
+                devices[owner].answer = earlier.filter(|_| answer.counters.total.is_none()).or(Some(answer));
+            }
             None => ambiguous_ports.push(port),
         }
     }

@@ -101,7 +101,8 @@ pub(super) async fn read_all(socket: &Path, devices: &mut [PortDevice]) {
             for device in devices.iter_mut().filter(|device| device.offers_ledm) {
                 device.problem = Some(format!(
                     "This printer can be read through the service quire-usb, which does not answer: {error}. \
-                     Run `systemctl enable --now quire-usb.socket` on the machine that it is attached to."
+                     On the machine that it is attached to, install Quire's current package and run \
+                     `systemctl enable --now quire-usb.socket`."
                 ));
             }
         }

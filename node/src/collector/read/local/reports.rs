@@ -12,14 +12,14 @@ use ipnet::IpNet;
 use quire_cluster::LocalNode;
 use quire_coordinator::identity::evidence::{DeviceEvidence, models_agree, normalize_model, serial_key};
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
+use quire_coordinator::store::rows::{self, is_from_cable};
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::version::VERSION_18;
 use quire_device::identity_only;
 use quire_device::local::LocalPrinter;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::input::HostPort;
-use quire_proto::reading::{Reading, Status, Via};
+use quire_proto::reading::{Reading, Status};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Observation, Silence};
 use quire_proto::{address, convert};
@@ -139,8 +139,13 @@ impl<T: TableRead> LocalScan<'_, T> {
         let mut ids = BTreeSet::new();
         for serial in printer.other_serials() {
             let Some(key) = serial_key(&serial, evidence.vendor.as_deref()) else { continue };
-            let faces = self.faces_with(&key, &evidence)?.into_iter();
-            ids.extend(faces.filter(|face| face.attached.is_none()).map(|face| face.device));
+            for face in self.faces_with(&key, &evidence)? {
+                let device: DeviceRow =
+                    self.tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
+                if face.attached.is_none() && !rows::is_on_other_cable(&device, self.me.id.0) {
+                    ids.insert(face.device);
+                }
+            }
         }
         Ok(ids)
     }
@@ -153,8 +158,14 @@ impl<T: TableRead> LocalScan<'_, T> {
         let mut ids = self.devices_of(&printer.reading)?;
         ids.extend(self.devices_of_other_serials(printer)?);
 
+        let meta = rows::meta(self.tables)?;
         for id in ids {
             let device: DeviceRow = self.tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
+            // At the node's address it would no longer be hidden.
+            if rows::is_hidden(&meta, &device) && !is_from_cable(&device) {
+                return Ok(true);
+            }
+
             let is_planned = self.tables.get(Table::Units, device.unit.as_bytes())?.is_some();
             let is_read = is_planned
                 && device.expired_at_ms == 0
@@ -215,10 +226,6 @@ fn keep_stored_model(reading: &mut Reading, printer: &LocalPrinter, holder: &Dev
 
 fn copy_source(into: &mut Reading, from: &Reading, field: &str) {
     into.sources.extend(from.sources.get(field).map(|source| (field.to_owned(), source.clone())));
-}
-
-fn is_from_cable(device: &DeviceRow) -> bool {
-    convert::decode(&device.reading).is_ok_and(|reading| reading.via.contains(&Via::Usb))
 }
 
 /// The devices that this node has last read over a cable, and that have not expired.

@@ -4,7 +4,7 @@ use prost::Message as _;
 use quire_coordinator::store::tables::MemoryTables;
 use quire_coordinator::version::VERSION_17;
 use quire_proto::id::NodeId;
-use quire_proto::reading::Facts;
+use quire_proto::reading::{Facts, Via};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Bootstrap, Command, Member, PrinterSilence, Record, UnitRow};
 
@@ -214,6 +214,34 @@ fn usb_printer_is_left_to_the_network_only_while_it_is_read_there() {
     assert!(!stays_on_network(|device| device.unit = "any:10.9.0.0/24".into()), "no plan has it");
     assert!(!stays_on_network(|device| device.address = "10.0.0.6:161".into()), "it is excluded");
     assert!(!stays_on_network(|device| device.expired_at_ms = 1));
+}
+
+#[test]
+fn hidden_printer_that_leaves_the_network_stays_hidden() {
+    let mut site = Site::at_version(VERSION_18);
+    site.read_on_network(SERIAL);
+    site.edit_device(|device| miss(device, 2, SINCE_MS + 1));
+    let mut meta = rows::meta(&site.tables).unwrap();
+    meta.hide = vec!["10.0.0.4/30".to_owned()];
+    site.tables.change(|tables| tables.put(Table::Meta, b"meta", &meta));
+
+    site.scan(&[printer(&[("M402", SERIAL)])]);
+
+    assert!(rows::is_hidden(&meta, &site.only_device()));
+}
+
+#[test]
+fn printer_on_another_nodes_cable_is_not_joined_by_a_shared_usb_string() {
+    let mut site = Site::at_version(VERSION_18);
+    site.scan(&[printer(&[("M402", PADDED)])]);
+    site.edit_device(|device| device.node = 2);
+
+    site.scan(&[LocalPrinter {
+        key: "usb:1-3".to_owned(),
+        ..printer(&[("M402", SERIAL), ("M402", PADDED)])
+    }]);
+
+    assert_eq!(site.devices().len(), 2);
 }
 
 #[test]
