@@ -1,13 +1,15 @@
-//! The counts of open billing checks for the home page, and for the month end of a large fleet.
+//! The counts of open billing checks for the home page, and for the month end and the checks of a large fleet.
 //!
 //! Checks compute every open bill. A large fleet's are therefore counted in the background, and only while someone asks.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quire_proto::id::Millis;
+use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::billing::checks::{CheckKind, CheckLine, billing_checks};
@@ -36,11 +38,48 @@ pub struct OpenCheckCount {
     pub on_hold: bool,
 }
 
+/// One customer's findings of one kind that no user has accepted.
+#[derive(Clone, Debug, Serialize)]
+pub struct CustomerCheckCount {
+    pub customer: String,
+    #[serde(skip)]
+    pub kind: CheckKind,
+    /// The label of the kind.
+    pub finding: &'static str,
+    pub count: u64,
+    /// How many of them hold a bill.
+    pub holding: u64,
+    pub on_hold: bool,
+}
+
+/// Those that hold a bill come first.
+fn count_by_customer(lines: &[CheckLine]) -> Arc<[CustomerCheckCount]> {
+    let mut counts = BTreeMap::new();
+    for line in lines.iter().filter(|line| line.accepted_by.is_none()) {
+        let counted = counts.entry((&line.customer, line.kind)).or_insert_with(|| CustomerCheckCount {
+            customer: line.customer.clone(),
+            kind: line.kind,
+            finding: line.kind.label(),
+            count: 0,
+            holding: 0,
+            on_hold: false,
+        });
+        counted.count += 1;
+        counted.holding += u64::from(line.holds_bill);
+        counted.on_hold |= line.on_hold;
+    }
+
+    let mut counts = Vec::from_iter(counts.into_values());
+    counts.sort_by_key(|counted| Reverse((counted.on_hold, counted.holding > 0)));
+    counts.into()
+}
+
 /// The open findings in a scope.
 #[derive(Clone, Debug)]
 pub struct OpenChecks {
     pub kinds: Vec<OpenCheckCount>,
     pub by_bill: Arc<FindingsByBill>,
+    pub by_customer: Arc<[CustomerCheckCount]>,
     pub counted_at: Millis,
 }
 
@@ -53,7 +92,8 @@ impl OpenChecks {
             Some(OpenCheckCount { kind, count: open.count() as u64, final_at, on_hold })
         };
         let kinds = CheckKind::ALL.into_iter().filter_map(of_kind).collect();
-        OpenChecks { kinds, by_bill: Arc::new(FindingsByBill::of(lines)), counted_at }
+        let by_bill = Arc::new(FindingsByBill::of(lines));
+        OpenChecks { kinds, by_bill, by_customer: count_by_customer(lines), counted_at }
     }
 
     pub fn count(&self) -> u64 {

@@ -694,6 +694,32 @@ async fn large_fleet_shows_stale_usage_sums_on_the_usage_page_but_nowhere_else()
 }
 
 #[apply(test_on_both)]
+async fn checks_page_of_a_large_fleet_lists_customers_and_leads_to_their_findings() {
+    let (dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let long_ago = Millis(crate::site::now().0 - 20 * 86_400_000).rfc3339();
+    send(&mut link, &mut 1, &[("d1", &long_ago, 100), ("d2", &long_ago, 100)]).await;
+    assert!(admin.get("/usage/checks").await.contains("Missing meter (2)"));
+
+    database::execute(dir.path(), "UPDATE sites SET device_count = 10001").await;
+    let mut changes = admin.store.subscribe_changes();
+    while admin.get("/usage/checks").await.contains("being counted") {
+        tokio::time::timeout(std::time::Duration::from_secs(60), changes.changed()).await.unwrap().unwrap();
+    }
+
+    let row = "kind=missing\">Missing meter</a></td>\n<td class=\"number\">2</td>";
+    let page = admin.get("/usage/checks").await;
+    assert!(page.contains("Checks by customer") && page.contains(row), "{page}");
+    assert!(!admin.get("/usage/checks?kind=unpriced").await.contains(row));
+
+    let link_target = page.split("<th scope=\"row\"><a href=\"").nth(1).unwrap().split('"').next().unwrap();
+    for path in [link_target, "/usage/checks?all=true"] {
+        assert!(admin.get(path).await.contains("Missing meter (2)"), "{path}");
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn usage_page_from_stored_sums_lists_the_hundred_highest_lines() {
     let devices = Vec::from_iter((0..120).map(|n| format!("d{n}")));
     let mut readings = Vec::new();

@@ -18,9 +18,12 @@ use quire_admin::model::ActionError;
 use quire_admin::model::choice::parse_choice;
 use quire_admin::model::href::{device_href, percent_encode, site_href};
 use quire_admin::model::period::{Month, shorten_months};
+use quire_admin::store::device_query::DeviceQuery;
 use quire_web::{Notice, counted, grouped};
 
-use crate::console::billing::{customer_choices, local_time, machine_href, meters_href, own_href};
+use crate::console::billing::{
+    check_counts, customer_choices, local_time, machine_href, meters_href, own_href,
+};
 use crate::console::job_view::return_href;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, field};
@@ -31,6 +34,9 @@ use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, Rou
 /// The page searches and sorts in memory, so it shows at most this many findings, and says so. The API and the command
 /// line list all.
 const MAX_FINDINGS: usize = 20_000;
+
+/// A larger fleet's page begins with the counts by customer.
+const MAX_LISTED_DEVICES: u64 = 10_000;
 
 /// The value of the filter `kind` for the findings that hold a bill.
 const HOLDING: &str = "holding";
@@ -149,6 +155,12 @@ impl ChecksPage {
     }
 }
 
+/// Whether the filter `kind` admits such a finding.
+pub(super) fn is_chosen(list: &ListRequest, kind: CheckKind, holds_bill: bool) -> bool {
+    let chosen = list.address.value("kind");
+    chosen.is_empty() || chosen == kind.word() || (chosen == HOLDING && holds_bill)
+}
+
 async fn show(
     State(console): State<AdminConsoleState>,
     caller: AdminCaller,
@@ -159,6 +171,13 @@ async fn show(
     let ListFilter { site, customer, .. } = list.filter.clone();
 
     let is_whole_scope = site.is_none() && customer.is_none();
+    if is_whole_scope && !list.address.is_csv() && !list.address.has_any(["all"]) {
+        let devices = store.count_devices(&DeviceQuery::default()).await?;
+        if devices > MAX_LISTED_DEVICES {
+            return Box::pin(check_counts::show(&console, &caller, &list, devices)).await;
+        }
+    }
+
     let mut lines = billing_checks(store, site, customer, now).await?;
     if is_whole_scope {
         console.check_counts.update(store, &lines, now);
@@ -174,12 +193,7 @@ async fn show(
     let months = schedules.iter().map(|line| &line.month).chain(lines.iter().map(|line| &line.month));
     let months: BTreeSet<Month> = months.filter_map(|month| month.parse().ok()).collect();
 
-    let chosen_kind = list.address.value("kind");
-    lines.retain(|line| {
-        chosen_kind.is_empty()
-            || chosen_kind == line.kind.word()
-            || (chosen_kind == HOLDING && line.holds_bill)
-    });
+    lines.retain(|line| is_chosen(&list, line.kind, line.holds_bill));
     let is_cut = lines.len() > MAX_FINDINGS;
     lines.truncate(MAX_FINDINGS);
 
@@ -195,6 +209,7 @@ async fn show(
         ("q", ""),
         ("sort", ""),
         ("desc", ""),
+        ("all", ""),
     ]);
 
     let customers = customer_choices(store).await?;

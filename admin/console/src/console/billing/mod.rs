@@ -6,6 +6,7 @@
 //! price plans, cost centres and amounts. `overview` has the bills over time. `statement_mails` sends statements.
 
 mod api;
+mod check_counts;
 mod checks;
 mod contracts;
 mod correct;
