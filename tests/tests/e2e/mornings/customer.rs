@@ -106,6 +106,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     ensure!(get_packing_list(browser, serial).contains("OWN-4000"));
     browser.click("Mark as ordered");
     browser.click("Alerts");
+    browser.click("Ordered (1)");
     browser.within(serial).wait_for_text("Ordered");
 
     browser.goto(&format!("{console}/company/logo"));
