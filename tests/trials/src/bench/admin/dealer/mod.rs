@@ -198,7 +198,7 @@ async fn billing_pages(admin: &AdminProcess, sizes: DealerBenchSizes) -> Vec<Ben
         ("this month's end", month_end(0), 0..=0, "EUR"),
         ("the statements to send", to_send, 0..=0, "EUR"),
         ("a customer's checks", "/usage/checks?customer=Customer%201".to_owned(), 0..=usize::MAX, "Checks"),
-        ("all checks", "/usage/checks".to_owned(), 0..=usize::MAX, "Checks"),
+        ("the checks by customer", "/usage/checks".to_owned(), 0..=usize::MAX, "Checks"),
     ] {
         rows.push(page_row(what, time_page(admin, &path, shown, text).await, 2.0 * sizes.goal_ms()));
     }
