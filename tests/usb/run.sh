@@ -28,7 +28,8 @@ tar --create --file "$guest/files.tar" --directory "$files" usr opt
 rm -rf "$files"
 
 boot="root=/dev/vda rootfstype=ext4 rw console=ttyS0 quiet panic=1 systemd.unit=usb-test.service systemd.setenv=SCENARIOS=$scenarios"
-setpriv --pdeathsig KILL qemu-system-x86_64 -accel kvm -accel tcg -m 2G -nodefaults -no-reboot -display none -serial stdio \
+# KVM is not used: in a nested virtual machine, the guest may never boot with it.
+setpriv --pdeathsig KILL qemu-system-x86_64 -accel tcg -m 2G -nodefaults -no-reboot -display none -serial stdio \
     -kernel "$guest/kernel" -initrd "$guest/initrd" -append "$boot" -device virtio-rng-pci \
     -drive "if=virtio,format=raw,snapshot=on,file=$guest/disk" \
     -drive "if=virtio,format=raw,readonly=on,file=$guest/files.tar" </dev/null | tee "$guest/console.log"

@@ -9,7 +9,7 @@ use quire_tests::cluster::Programs;
 use quire_tests::process::run;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/usb/run.sh");
-/// The first run also makes the guest's image, and QEMU may have to emulate the processor.
+/// The first run also makes the guest's image, and QEMU emulates the processor.
 const TIMEOUT: Duration = Duration::from_mins(35);
 
 #[test]
