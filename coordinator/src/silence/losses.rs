@@ -276,12 +276,10 @@ impl<'a> Review<'a> {
             return;
         }
 
-        // Without a fault, all that have fallen silent by now look like one holiday.
-        let proven_until_ms = founders
-            .iter()
-            .filter(|printer| self.site.is_proven(printer))
-            .map(|printer| *printer.onset().end())
-            .max();
+        // Unless most show a fault, all that have fallen silent by now look like one holiday.
+        let proven = Vec::from_iter(founders.iter().filter(|printer| self.site.is_proven(printer)));
+        let latest_onset_ms = proven.iter().map(|printer| *printer.onset().end()).max();
+        let proven_until_ms = latest_onset_ms.filter(|_| proven.len() * 2 >= founders.len());
 
         self.last_id += 1;
         let mut loss = Loss(LossRow {

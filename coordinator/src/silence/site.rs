@@ -344,12 +344,24 @@ impl<'a> SiteSilence<'a> {
         printer.shows_fault && printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed)
     }
 
-    /// Whether a single probe has found a fault on the path, late in a silence. A router's restart looks like that.
+    /// Whether a cause from late in a silence may say nothing about it. A router's restart looks like a fault on the path, and
+    /// a router may hold back its report of a printer that has been off for days.
     pub(super) fn may_be_transient(&self, printer: &SilentPrinter) -> bool {
         let silence = &printer.silence;
-        matches!(printer.cause(), Cause::NoRoute | Cause::Dropped | Cause::CutOff)
-            && silence.probe.as_ref().is_some_and(|probe| !probe.is_confirmed)
-            && silence.cause_since_ms > silence.since_ms + self.onset_slack_ms()
+        match printer.cause() {
+            Cause::NoRoute | Cause::Dropped | Cause::CutOff => {
+                silence.probe.as_ref().is_some_and(|probe| !probe.is_confirmed)
+                    && silence.cause_since_ms > silence.since_ms + self.onset_slack_ms()
+            }
+            Cause::Unexplained => {
+                CauseKind::Absent.is_in(silence.causes)
+                    && printer
+                        .overdue
+                        .since_ms
+                        .is_some_and(|since_ms| silence.cause_since_ms > since_ms + rows::DAY_MS)
+            }
+            _ => false,
+        }
     }
 
     /// Whether no probe is about to change a printer's cause.

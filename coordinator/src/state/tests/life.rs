@@ -95,6 +95,13 @@ fn mails_about_the_other_kinds_of_faults_agree_with_the_ledger() {
     );
 }
 
+/// A router holds back its report of an unplugged printer, and a loss has one proven founder among many.
+#[test]
+#[ignore = "full tier"]
+fn mails_about_faults_that_overlap_agree_with_the_ledger() {
+    assert_mails_agree_with_the_ledger([7027, 7079].into_iter(), &["told: Drop", "told: Unplugged"]);
+}
+
 #[test]
 #[ignore = "full tier"]
 fn mails_of_many_sites_agree_with_the_ledger() {

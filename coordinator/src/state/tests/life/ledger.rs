@@ -853,7 +853,7 @@ impl<'w> Ledger<'w> {
         is_new_look || (self.spans_weekend(printer, at) && !has_had_weekend)
     }
 
-    /// How often a printer's habit may have gone unlearned: a fault or a pause has hidden it, the printer has replaced
+    /// How often a printer's habit may have gone unlearned: a fault, a pause or a holiday has hidden it, the printer has replaced
     /// another, or a closure has outlasted the memory of it.
     fn fresh_starts(&self, printer: usize) -> usize {
         let World { incidents, pauses, closure, .. } = self.world;
@@ -865,6 +865,7 @@ impl<'w> Ledger<'w> {
         let is_after_closure = !closure.is_empty() && at > super::START + closure.end * DAY;
         incidents.iter().filter(has_hidden).count()
             + pauses.iter().filter(|pause| pause.start < at).count()
+            + usize::from(self.reads[printer].hidden_until > 0)
             + usize::from(is_successor)
             + usize::from(is_after_closure)
     }
