@@ -66,7 +66,7 @@ impl PartSum {
     }
 }
 
-/// Sums shipments by part, for whoever takes them from the shelves. Parts without a number come last.
+/// Sums shipments by part number, as a picking list for the warehouse. Parts without a number come last.
 pub fn part_sums(shipments: &[SupplyShipment]) -> Vec<PartSum> {
     let mut parts: Vec<(&ShipmentItem, u32)> = Vec::new();
     for item in shipments.iter().flat_map(|shipment| &shipment.items) {

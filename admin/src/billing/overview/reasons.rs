@@ -215,7 +215,8 @@ impl Explanation<'_> {
     }
 
     fn add_base_fee(&mut self) {
-        let (before, now) = (self.before, self.now);
+        let before = self.before;
+        let now = self.now;
         let change = minus(now.fee.amount, before.fee.amount);
         if change == Money::default() {
             return;
@@ -235,7 +236,8 @@ impl Explanation<'_> {
 
     /// Explains the mono or the colour pages. A changed price gets a reason of its own.
     fn add_pages(&mut self, kind: DifferenceKind) {
-        let (earlier, later) = (self.before, self.now);
+        let earlier = self.before;
+        let later = self.now;
         let (name, n, before, now) = match kind {
             DifferenceKind::Color => ("colour", 2, &earlier.color, &later.color),
             _ => ("monochrome", 1, &earlier.mono, &later.mono),
@@ -282,7 +284,8 @@ impl Explanation<'_> {
 
     /// Explains the base fee and the pages of a machine that is in both periods.
     fn add_regular(&mut self) {
-        let (before, now) = (self.before, self.now);
+        let before = self.before;
+        let now = self.now;
 
         self.add_base_fee();
         self.add_pages(DifferenceKind::Mono);
@@ -300,7 +303,8 @@ impl Explanation<'_> {
 
     /// Explains what belongs to neither period's own usage, and what is known about the readings.
     fn add_irregular(&mut self) {
-        let (before, now) = (self.before, self.now);
+        let before = self.before;
+        let now = self.now;
         let zero = Money::default();
 
         if now.late != zero || now.late_pages() != 0 {

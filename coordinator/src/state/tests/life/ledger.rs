@@ -240,7 +240,7 @@ impl<'w> Ledger<'w> {
             self.count(format!("due {why}"));
             let has_expired = now > self.reads[printer].last_answer + EXPIRY;
 
-            // A printer that is off cannot show the cause that is told.
+            // Probes cannot find the fault at a printer that is off, so an open alert for its incident is enough.
             let tells =
                 |alert: &MailedAlert| alert.incident == Some(incident) || alert.printers.contains(&printer);
             let is_told_and_off =

@@ -176,7 +176,8 @@ impl<'w> LivingSite<'w> {
         }
 
         // The renewals of a whole tick. Only a few are real, because each reads a page of devices.
-        let (now, tick) = (self.now, self.tick);
+        let now = self.now;
+        let tick = self.tick;
         self.state.edit_meta(|meta| {
             meta.served_ms += tick;
             meta.claim_renewed_at_ms = now;
