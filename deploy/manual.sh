@@ -7,18 +7,12 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 copy=target/manual-src
 
-# What the pages link to outside docs/. A Markdown file also needs a line in docs/SUMMARY.md.
-linked=(
-    README.md ARCHITECTURE.md CONTRIBUTING.md SECURITY.md LICENSE-APACHE LICENSE-MIT docker-compose.yml
-    deploy/{README.md,image.sh,windows/msi.sh,examples/cloud-init.yml}
-    deploy/ansible/{README.md,inventory.example.yml,roles/quire/defaults/main.yml}
-    deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
-    tests/fixtures/README.md
-)
+# The same files as in the consoles' manual. A Markdown file also needs a line in docs/SUMMARY.md.
+mapfile -t files < <(sed -n 's/^    "\(.*\)",$/\1/p' web/src/manual/embedded.rs)
 
 rm -rf "$copy"
 mkdir -p "$copy"
-cp -r --parents -t "$copy" docs "${linked[@]}"
+cp -r --parents -t "$copy" "${files[@]}"
 
 # mdBook needs the contents and the front page at the top, so their links get the folder's name.
 for page in SUMMARY.md index.md; do

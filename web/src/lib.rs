@@ -11,6 +11,7 @@
 //! - `topology`: the diagram of a cluster, and its timeline.
 //! - `learn`: the form and the preview of "Learn the meters".
 //! - `sidebar`: the navigation.
+//! - `manual`: the manual with its search, and the Help link of every page.
 //! - `exposure`: the lines and totals of the exposure report.
 //! - `columns`: the columns of listings.
 //! - `listing`: the writer of listings as a table, JSON lines or CSV.
@@ -47,6 +48,7 @@ pub mod input_file;
 pub mod learn;
 pub mod list;
 pub mod listing;
+pub mod manual;
 pub mod notice;
 mod options;
 pub mod outgoing;

@@ -1,7 +1,7 @@
-//! The self-documentation of both command lines: the groups of `--help`, shell completions and man pages.
+//! The self-documentation of both command lines: the groups of `--help`, shell completions, man pages and the manual.
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
@@ -63,10 +63,16 @@ pub enum ManualCommand {
         /// Created if it is missing
         dir: PathBuf,
     },
+    /// Write the manual as HTML files
+    #[command(hide = true)]
+    HtmlManual {
+        /// Created if it is missing
+        dir: PathBuf,
+    },
 }
 
 impl ManualCommand {
-    /// Writes the completion script or the man pages of `program`.
+    /// Writes the completion script or the man pages of `program`, or the manual.
     pub fn run(&self, mut program: Command) -> io::Result<()> {
         match self {
             ManualCommand::Completions { shell } => {
@@ -76,15 +82,16 @@ impl ManualCommand {
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 io::stdout().write_all(&script)
             }
-            ManualCommand::ManPages { dir } => {
-                let written =
-                    std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(program, dir));
-                written.map_err(|error| {
-                    io::Error::new(error.kind(), format!("write to {}: {error}", dir.display()))
-                })
-            }
+            ManualCommand::ManPages { dir } => fill_dir(dir, |dir| clap_mangen::generate_to(program, dir)),
+            ManualCommand::HtmlManual { dir } => fill_dir(dir, crate::manual::write_to),
         }
     }
+}
+
+/// Creates a directory and calls `write` with it. An error names the directory.
+fn fill_dir(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let written = std::fs::create_dir_all(dir).and_then(|()| write(dir));
+    written.map_err(|error| io::Error::new(error.kind(), format!("write to {}: {error}", dir.display())))
 }
 
 #[cfg(test)]

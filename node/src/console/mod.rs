@@ -48,6 +48,7 @@ use quire_cluster::Cluster;
 use quire_device::script::ProfileRegistry;
 use quire_platform::advice::LIST_PORTS;
 use quire_snmp::Snmp;
+use quire_web::manual::help;
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -92,6 +93,7 @@ fn router(state: Arc<ConsoleState>) -> Router {
         .merge(api::routes(&state))
         .merge(pages::routes(&state))
         .layer(middleware::from_fn(quire_web::notice::show))
+        .layer(middleware::from_fn_with_state(help::NODE_TOPICS, help::link))
         .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
         .layer(middleware::map_response(pages::add_security_headers))
         .with_state(state)

@@ -25,6 +25,7 @@ use quire_cluster::{
     Cluster, DataDir, OpenError, StartOptions, clock, default_name, detect_address, holds_node,
     write_file_atomically,
 };
+use quire_web::manual::help;
 use quire_web::routing::{get, post};
 use quire_web::{FormError, LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
@@ -185,6 +186,7 @@ fn router(state: Arc<SetupState>) -> Router {
         .fallback(other_path)
         .layer(DefaultBodyLimit::max(pages::MAX_FORM_BYTES))
         .layer(middleware::from_fn(quire_web::notice::show))
+        .layer(middleware::from_fn_with_state(help::SETUP_TOPICS, help::link))
         .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
         .layer(middleware::map_response(pages::add_security_headers))
         .with_state(state)

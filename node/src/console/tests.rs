@@ -1,6 +1,7 @@
 //! Tests of the console's API and pages, through requests as browsers and programs send them.
 
 mod daily_tasks;
+mod help_link;
 mod many_printers;
 
 use std::time::Duration;

@@ -73,24 +73,16 @@ pub async fn show(request: Request, next: Next) -> Response {
     let is_refresh = request.headers().contains_key(REFRESH_HEADER);
     let key = if is_refresh { None } else { notice_key(request.headers()) };
 
-    let response = next.run(request).await;
-    let content_type = response.headers().get(header::CONTENT_TYPE);
-    let is_page = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
-    if !is_page || (key.is_none() && !is_static) {
+    let mut response = next.run(request).await;
+    if !is_page(&response) || (key.is_none() && !is_static) {
         return response;
     }
-
-    let (mut parts, body) = response.into_parts();
-    // Pages are already rendered into memory, so no size limit is needed here.
-    let Ok(page) = axum::body::to_bytes(body, usize::MAX).await else {
-        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
-    };
 
     let notice = key.and_then(|key| PENDING.take(&key, |_| true));
     if notice.is_some()
         && let Ok(expired) = HeaderValue::try_from(format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0"))
     {
-        parts.headers.append(header::SET_COOKIE, expired);
+        response.headers_mut().append(header::SET_COOKIE, expired);
     }
 
     let filled_slot = format!(
@@ -98,10 +90,25 @@ pub async fn show(request: Request, next: Next) -> Response {
         if is_static { " data-static" } else { "" },
         notice.map(|notice| notice.to_string()).unwrap_or_default()
     );
-    parts.headers.remove(header::CONTENT_LENGTH);
+    fill_slot(response, SLOT, &filled_slot).await
+}
 
+pub(crate) fn is_page(response: &Response) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"))
+}
+
+/// Replaces a part of `frame.html` in a rendered page.
+pub(crate) async fn fill_slot(response: Response, slot: &str, filled_slot: &str) -> Response {
+    let (mut parts, body) = response.into_parts();
+    // Pages are already rendered into memory, so no size limit is needed here.
+    let Ok(page) = axum::body::to_bytes(body, usize::MAX).await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+
+    parts.headers.remove(header::CONTENT_LENGTH);
     let page = String::from_utf8_lossy(&page);
-    Response::from_parts(parts, Body::from(page.replacen(SLOT, &filled_slot, 1)))
+    Response::from_parts(parts, Body::from(page.replacen(slot, filled_slot, 1)))
 }
 
 /// The key in the request's notice cookie.

@@ -10,6 +10,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use quire_admin::store::AdminStore;
+use quire_web::manual::{self, help};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -104,6 +105,7 @@ fn route_table() -> RouteTable {
         .merge(jobs::routes())
         .merge(jobs_api::routes())
         .merge(settings::routes())
+        .merge(manual_routes())
         .api(RouteAccess::Public, quire_web::routes!(get_openapi))
         .get("/events", RouteAccess::Viewer, live::events)
         .get("/metrics", RouteAccess::Viewer, metrics::show)
@@ -112,6 +114,11 @@ fn route_table() -> RouteTable {
         .get("/assets/app.js", RouteAccess::Public, || asset("text/javascript", quire_web::SCRIPT))
         .get("/assets/style.css", RouteAccess::Public, || asset("text/css", quire_web::STYLE))
         .get("/assets/icon.svg", RouteAccess::Public, || asset("image/svg+xml", quire_web::ICON))
+}
+
+fn manual_routes() -> RouteTable {
+    let add_route = |table: RouteTable, path| table.get(path, RouteAccess::Public, manual::serve);
+    manual::ROUTES.into_iter().fold(RouteTable::default(), add_route)
 }
 
 /// Every method and path that the console serves.
@@ -131,6 +138,7 @@ pub fn router(console: AdminConsoleState) -> Router {
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn(login::reject_cross_site))
         .layer(from_fn(quire_web::notice::show))
+        .layer(from_fn_with_state(help::WEB_ADMIN_TOPICS, help::link))
         .layer(from_fn(quire_web::api::errors_as_json))
         .layer(from_fn_with_state(console.clone(), check_host))
         .with_state(console)

@@ -2,6 +2,7 @@
 //! from another site's page.
 
 mod customer_view;
+mod help_link;
 mod probes;
 mod sold_site;
 mod wording;

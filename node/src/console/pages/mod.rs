@@ -38,10 +38,10 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::{Router, middleware};
 use data_encoding::BASE64URL_NOPAD;
-use quire_web::Notice;
 use quire_web::list::ListAddress;
 use quire_web::routing::get;
 use quire_web::sidebar::{ALERTS, DEVICES, NavigationLink, Sidebar};
+use quire_web::{Notice, manual};
 use serde::Deserialize;
 
 use super::ConsoleState;
@@ -108,7 +108,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
 }
 
-/// The stylesheet, the script and the icon. Browsers cache them briefly, because an upgrade changes them.
+/// The manual and the assets of every page. Browsers cache assets briefly, because an upgrade changes them.
 pub(super) fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let asset = |content_type: &'static str, text: &'static str| {
         get(move || async move {
@@ -116,7 +116,9 @@ pub(super) fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
         })
     };
 
-    Router::new()
+    manual::ROUTES
+        .into_iter()
+        .fold(Router::new(), |router, path| router.route(path, get(manual::serve)))
         .route("/assets/style.css", asset("text/css", quire_web::STYLE))
         .route("/assets/app.js", asset("text/javascript", quire_web::SCRIPT))
         .route("/assets/icon.svg", asset("image/svg+xml", quire_web::ICON))
