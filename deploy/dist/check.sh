@@ -26,8 +26,9 @@ for name in quire quire-admin; do
         "zsh/vendor-completions/_$name" "fish/vendor_completions.d/$name.fish" "doc/$name/copyright"; do
         [ -s "$tree/usr/share/$file" ] || fail "$package lacks /usr/share/$file"
     done
+    "$program" html-manual "$work/$name-manual"
     for share in "$tree/usr/share" "$work/tarball/share"; do
-        diff -r "$root/docs" "$share/doc/$name/manual/docs" || fail "$share lacks the manual of $name"
+        diff -r "$work/$name-manual" "$share/doc/$name/manual" || fail "$share lacks the manual of $name"
         cmp "$root/deploy/monitoring/quire-rules.yml" "$share/$name/quire-rules.yml"
         [[ $name != quire || -x $share/quire/allow-ping.sh ]] || fail "$share lacks allow-ping.sh"
     done

@@ -41,10 +41,7 @@ stage_files() {
     install -D -m 644 -t "$share/$name" "deploy/examples/$3"
     install -D -m 644 "deploy/dist/debian/$name.lintian-overrides" "$share/lintian/overrides/$name"
     [ "$name" != quire ] || install -D -m 644 -t "$doc/examples" deploy/examples/{settings.toml,cloud-init.yml}
-    # The manual keeps the repository's layout, for its links.
-    mkdir "$doc/manual"
-    cp --parents --no-preserve=mode -t "$doc/manual" README.md ARCHITECTURE.md SECURITY.md docs/*.md docs/images/* \
-        deploy/{,ansible/}README.md deploy/examples/cloud-init.yml deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
+    "$program" html-manual "$doc/manual"
     # Minimal systems do not install /usr/share/doc.
     install -m 644 -t "$share/$name" deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
     cp LICENSE-MIT "$doc/MIT.txt"
@@ -57,6 +54,7 @@ stage_files() {
 
 # recompress PACKAGE: with xz's filter for x86 code, for which cargo-deb has no option.
 # The dictionary of preset 8 keeps the node's package below 20 MB, and unpacks in 33 MB of memory.
+# cargo-deb puts the manual before the program, so the program's copy of it adds little.
 recompress() {
     dpkg-deb --fsys-tarfile "$1" | xz --threads=1 --x86 --lzma2=preset=8 >"$stage/data.tar.xz"
     ar rD "$1" "$stage/data.tar.xz"

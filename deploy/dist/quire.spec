@@ -16,7 +16,7 @@ Requires: ca-certificates
 Requires(pre): shadow-utils
 
 %description
-%{summary}. The manual is in /usr/share/doc/%{name}/manual.
+%{summary}. The manual is /usr/share/doc/%{name}/manual/index.html.
 
 %install
 cp -aT %{tree} %{buildroot}
