@@ -13,7 +13,7 @@ use quire_proto::store::{
     OutboxEntry, PutSettings, Silence,
 };
 
-use super::tests::{StateFixture, UNIT};
+use super::tests::{StateFixture, UNIT, record_command};
 use super::*;
 use crate::alert::{self, AlertDebouncer, RuleEvaluator};
 use crate::settings::{AlertRule, NotifyTarget, Settings};
@@ -106,15 +106,6 @@ fn proposed_changes(
 }
 
 impl StateFixture {
-    fn alerts(&self) -> Vec<AlertRow> {
-        self.tables.all(Table::Alerts, &[]).unwrap()
-    }
-
-    fn propose(&mut self, at_ms: u64, changes: Vec<AlertChange>) -> Answer {
-        let settings_index = rows::meta(&self.tables).unwrap().settings_index;
-        self.apply_at(at_ms, Kind::Alert(Alert { claim: self.claim, settings_index, changes }))
-    }
-
     /// Evaluates the rules as a new leader would, and applies the resulting changes.
     fn evaluate_and_apply(&mut self, at_ms: u64, rules: &[AlertRule]) {
         let changes = proposed_changes(&self.tables, rules, &mut AlertDebouncer::default(), at_ms);

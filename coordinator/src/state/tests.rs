@@ -19,6 +19,7 @@ mod blocks;
 mod clock_jump;
 mod healing;
 mod hide;
+mod leader;
 mod life;
 mod reach_reports;
 mod repeats;
@@ -47,23 +48,19 @@ impl StateFixture {
             ..Bootstrap::default()
         }));
 
-        state.claim = match state.apply(Kind::Claim(Claim { node: 1, renews: 0, ..Claim::default() })) {
-            Answer::Epoch(epoch) => epoch,
-            other => panic!("{other:?}"),
-        };
+        state.take_claim(1_000 + state.index, []);
         state.grant(1);
         state
     }
 
     /// The same with three members, at a cluster version.
-    fn of_three(cluster_version: u32) -> Self {
+    pub(super) fn of_three(cluster_version: u32) -> Self {
         let mut state = StateFixture::new();
         state.edit_meta(|meta| meta.cluster_version = cluster_version);
 
         let first = rows::members(&state.tables).unwrap().remove(0);
         for id in [2, 3] {
-            let member = Member { id, name: format!("n{id}"), ..first.clone() };
-            state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
+            state.put_member(&Member { id, name: format!("n{id}"), ..first.clone() });
         }
         state
     }
@@ -93,7 +90,11 @@ impl StateFixture {
     }
 
     pub(super) fn apply_ok(&mut self, kind: Kind) {
-        let answer = self.apply(kind);
+        self.apply_ok_at(1_000 + self.index, kind);
+    }
+
+    pub(super) fn apply_ok_at(&mut self, at_ms: u64, kind: Kind) {
+        let answer = self.apply_at(at_ms, kind);
         assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
     }
 
@@ -143,9 +144,7 @@ impl StateFixture {
 
     /// Applies a node's observations, and returns the highest observation number that is stored for it.
     pub(super) fn record(&mut self, node: u64, observations: &[Observation]) -> u64 {
-        let observations =
-            observations.iter().map(|observation| observation.encode_to_vec().into()).collect();
-        match self.apply(Kind::Record(Record { node, observations })) {
+        match self.apply(record_command(node, observations)) {
             Answer::RecordedThrough(through) => through,
             other => panic!("{other:?}"),
         }
@@ -171,6 +170,11 @@ impl StateFixture {
 }
 
 pub(super) const UNIT: &str = "hq:10.0.0.0/24";
+
+pub(super) fn record_command(node: u64, observations: &[Observation]) -> Kind {
+    let observations = observations.iter().map(|observation| observation.encode_to_vec().into()).collect();
+    Kind::Record(Record { node, observations })
+}
 
 /// An observation of one reading of an HP LaserJet, made under the fixture's first grant. An empty serial number or MAC
 /// address is left out.

@@ -5,7 +5,7 @@ mod causes;
 
 use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply;
-use quire_proto::store::{Grant, RangeDiagnosis, Record, RecordDiagnoses, Refusal, RetireDevice, UnitRow};
+use quire_proto::store::{Grant, RangeDiagnosis, RecordDiagnoses, Refusal, RetireDevice, UnitRow};
 
 use super::*;
 use crate::doubts::SiteCoverage;
@@ -44,17 +44,13 @@ impl Site {
 
     fn apply(&mut self, command: Kind) {
         self.now += 1;
-        let answer = self.state.apply_at(self.now, command);
-        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
+        self.state.apply_ok_at(self.now, command);
     }
 
     fn record(&mut self, observation: Observation) {
         self.seq += 1;
         let observation = Observation { seq: self.seq, at_ms: self.now, ..observation };
-        self.apply(Kind::Record(Record {
-            node: 1,
-            observations: vec![prost::Message::encode_to_vec(&observation).into()],
-        }));
+        self.apply(record_command(1, &[observation]));
     }
 
     fn read(&mut self, hosts: std::ops::Range<u8>) {
@@ -109,16 +105,9 @@ impl Site {
     fn open_alerts(&mut self) -> Vec<AlertRow> {
         self.review();
 
-        let rules = alert::rules_in_force(&self.settings);
-        let evaluator = RuleEvaluator::new(&rules, &self.state.tables)
-            .unwrap()
-            .with_settings(self.settings.clone().into());
-        let devices = self.state.devices().into_iter().map(|row| format!("device/{}", row.id));
-        let results =
-            devices.chain([NETWORKS.to_owned()]).flat_map(|subject| evaluator.evaluate(&subject).unwrap());
-        let mut debouncer = AlertDebouncer::default();
-        let changes =
-            results.filter_map(|result| debouncer.handle_result(result, Millis(self.now))).collect();
+        let settings = self.settings.clone().into();
+        let subjects = self.state.device_subjects().chain([NETWORKS.to_owned()]);
+        let changes = self.state.alert_changes(&settings, subjects, &mut AlertDebouncer::default(), self.now);
 
         self.state.propose(self.now, changes);
         self.state.alerts().into_iter().filter(|row| row.open).collect()

@@ -41,12 +41,6 @@ impl StateFixture {
         self.propose(20_000, changes);
         self.alerts().into_iter().filter(|row| row.open).collect()
     }
-
-    fn change_meta(&mut self, change: impl FnOnce(&mut quire_proto::store::Meta)) {
-        let mut meta = rows::meta(&self.tables).unwrap();
-        change(&mut meta);
-        self.tables.change(|tables| rows::put_meta(tables, &meta));
-    }
 }
 
 #[test]
@@ -110,7 +104,7 @@ fn rejected_login_alert_shows_the_latest_reason_even_before_any_sweep() {
 #[test]
 fn rejected_login_at_a_hidden_address_is_not_sent_to_the_web_admin() {
     let mut state = StateFixture::new();
-    state.change_meta(|meta| meta.hide = vec!["10.0.0.5/32".into()]);
+    state.edit_meta(|meta| meta.hide = vec!["10.0.0.5/32".into()]);
     state.record(1, &[mark(1, 7, true, &[(5, AddressOutcome::Rejected), (9, AddressOutcome::Rejected)])]);
 
     let open = state.open_alerts();
@@ -121,7 +115,7 @@ fn rejected_login_at_a_hidden_address_is_not_sent_to_the_web_admin() {
 #[test]
 fn sweep_begun_before_cluster_version_11_stores_no_result() {
     let mut state = StateFixture::new();
-    state.change_meta(|meta| meta.cluster_version = VERSION_10);
+    state.edit_meta(|meta| meta.cluster_version = VERSION_10);
     let mut first = mark(1, 7, false, &[(5, AddressOutcome::Printer)]);
     if let Some(What::Sweep(mark)) = &mut first.what {
         mark.covered = vec![1 << 5].into();
@@ -130,7 +124,7 @@ fn sweep_begun_before_cluster_version_11_stores_no_result() {
     state.record(1, &[first]);
     assert_eq!(state.unit().sweep.unwrap().result, None);
 
-    state.change_meta(|meta| meta.cluster_version = VERSION_11);
+    state.edit_meta(|meta| meta.cluster_version = VERSION_11);
     state.record(1, &[mark(2, 7, true, &[(6, AddressOutcome::Silent)])]);
     assert_eq!(state.unit().last_sweep, None);
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use quire_proto::id::{Epoch, Millis, UnitId};
+use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::{AddressOutcome, PassMark, Trial, Tried, Upgrade};
 
 use super::*;
@@ -65,11 +65,6 @@ impl Site {
         site
     }
 
-    fn set_version(&mut self, cluster_version: u32) {
-        let meta = Meta { cluster_version, ..rows::meta(&self.state.tables).unwrap() };
-        self.state.tables.change(|tables| rows::put_meta(tables, &meta));
-    }
-
     fn configure(&mut self, discovery: &str) {
         self.settings =
             Settings::parse(&format!("[discovery]\nschedule = \"every 7d\"\n{discovery}")).unwrap();
@@ -88,7 +83,7 @@ impl Site {
 
     fn commit(&mut self, changes: &[PlanChange]) {
         for chunk in changes.chunks(500) {
-            self.state.apply_at(self.now, Kind::Plan(planner::to_command(Epoch(self.state.claim), chunk)));
+            self.state.apply_ok_at(self.now, self.state.plan_command(chunk));
         }
     }
 
@@ -118,9 +113,8 @@ impl Site {
 
     fn record(&mut self, node: u64, observation: Observation) {
         self.seq += 1;
-        let observations =
-            vec![Observation { seq: self.seq, at_ms: self.now, ..observation }.encode_to_vec().into()];
-        self.state.apply_at(self.now, Kind::Record(Record { node, observations }));
+        let observation = Observation { seq: self.seq, at_ms: self.now, ..observation };
+        self.state.apply_at(self.now, record_command(node, &[observation]));
     }
 
     /// Reports a mark of a range's own sweep, as its owner.
@@ -315,13 +309,7 @@ fn placements_links_and_exclusions_apply_to_single_ranges_of_a_block() {
     };
     site.state.apply_ok(Kind::ReportReach(ReportReach { node: 1, reaches: vec![link] }));
     let placed = site.range("10.5.2.0/24").node;
-    site.state.tables.change(|tables| {
-        tables.put(
-            Table::Members,
-            &number_key(placed),
-            &Member { id: placed, name: "old".into(), ..Member::default() },
-        );
-    });
+    site.state.put_member(&Member { id: placed, name: "old".into(), ..Member::default() });
 
     site.configure(&format!(
         "{SLASH_8}\nexclude = [\"10.7.0.0/17\", \"10.7.200.0/25\"]\n[[placement]]\nsegment = \"10.5.2.0/23\"\nforbid = [\"old\"]"
@@ -409,7 +397,7 @@ fn swept_blocks_show_as_silent_addresses_and_wait_for_the_schedule() {
 #[test]
 fn upgrade_in_the_middle_of_a_sweep_continues_it() {
     let mut site = Site::new("");
-    site.set_version(VERSION_13);
+    site.state.edit_meta(|meta| meta.cluster_version = VERSION_13);
     let grant = |(unit, spec): (UnitId, UnitSpec)| Grant {
         unit: unit.to_string(),
         node: 1,

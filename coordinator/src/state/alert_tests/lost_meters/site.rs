@@ -3,14 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use prost::Message as _;
-use quire_proto::id::Epoch;
-use quire_proto::store::{Record, Release};
+use quire_proto::store::Release;
 
 use super::super::*;
 use crate::network::printer_reach;
+use crate::planner;
 use crate::planner::prober::{ProbeContext, ProbeResult, ReachProber};
-use crate::planner::{NodeView, PlanView, plan, to_command};
 
 pub(super) const MINUTE: u64 = 60_000;
 pub(super) const HOUR: u64 = 60 * MINUTE;
@@ -65,16 +63,8 @@ impl MeteredSite {
     }
 
     pub(super) fn new(printers: u8, source: &'static str, cluster_version: u32) -> MeteredSite {
-        let mut state = StateFixture::new();
-        state.edit_meta(|meta| meta.cluster_version = cluster_version);
-        let first = rows::members(&state.tables).unwrap().remove(0);
-        for id in 1..=3 {
-            let member = Member { id, name: format!("n{id}"), ..first.clone() };
-            state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
-        }
-
         let mut site = MeteredSite {
-            state,
+            state: StateFixture::of_three(cluster_version),
             settings: Arc::new(Settings::parse("discovery.segments = ['10.0.0.0/24']").unwrap()),
             probers: (1..=3).map(|node| (node, ReachProber::default())).collect(),
             now: 20_000 * DAY + 20 * MINUTE,
@@ -90,7 +80,7 @@ impl MeteredSite {
             readers: Vec::new(),
             changed_at: Vec::new(),
         };
-        site.renew_claim();
+        site.state.renew_claim(site.now, site.alive());
         site.plan();
         (1..=printers).for_each(|host| site.read(1, host));
         site
@@ -131,7 +121,7 @@ impl MeteredSite {
         let step_ms = HOUR / u64::from(self.printers).max(10);
         for _ in 0..duration_ms / step_ms {
             self.now += step_ms;
-            self.renew_claim();
+            self.state.renew_claim(self.now, self.alive());
 
             let host = self.now % HOUR / step_ms + 1;
             if host <= u64::from(self.printers) {
@@ -153,11 +143,6 @@ impl MeteredSite {
 
     fn range(&self) -> UnitRow {
         self.state.tables.row(Table::Units, RANGE.as_bytes()).unwrap().unwrap()
-    }
-
-    fn renew_claim(&mut self) {
-        let heard = self.alive().into_iter().map(|node| Heard { node, ..Heard::default() }).collect();
-        self.apply(Kind::Claim(Claim { node: 1, renews: self.state.claim, heard, ..Claim::default() }));
     }
 
     fn read(&mut self, node: u64, host: u8) {
@@ -189,7 +174,7 @@ impl MeteredSite {
             what: Some(What::Reading(convert::encode(&reading))),
             ..Observation::default()
         };
-        self.apply(Kind::Record(Record { node, observations: vec![observation.encode_to_vec().into()] }));
+        self.apply(record_command(node, &[observation]));
 
         if host == 1 && self.readers.last() != Some(&node) {
             self.readers.push(node);
@@ -225,15 +210,10 @@ impl MeteredSite {
     }
 
     fn plan(&mut self) {
-        let members = rows::members(&self.state.tables).unwrap();
-        let nodes =
-            members.iter().map(|member| NodeView::of(member, self.dead != Some(member.id), Millis(0)));
-        let view =
-            PlanView::read(&self.state.tables, &self.settings, nodes.collect(), Millis(self.now)).unwrap();
-
-        let changes = plan(&view);
+        let view = self.state.plan_view(&self.settings, self.now, |node| self.dead != Some(node));
+        let changes = planner::plan(&view);
         if !changes.is_empty() {
-            self.apply(Kind::Plan(to_command(Epoch(self.state.claim), &changes)));
+            self.apply(self.state.plan_command(&changes));
             let release = Release { unit: RANGE.into(), epoch: self.range().epoch };
             self.apply(Kind::Release(Releases { releases: vec![release] }));
         }
@@ -241,18 +221,9 @@ impl MeteredSite {
 
     /// Evaluates every printer, as the leader's scan does.
     pub(super) fn evaluate(&mut self) {
-        let rules = alert::rules_in_force(&self.settings);
-        let evaluator = RuleEvaluator::new(&rules, &self.state.tables).unwrap();
-        let evaluator = evaluator.with_settings(Arc::clone(&self.settings));
-
-        let mut debouncer = AlertDebouncer::default();
-        let mut changes = Vec::new();
-        for device in self.state.devices() {
-            for result in evaluator.evaluate(&format!("device/{}", device.id)).unwrap() {
-                changes.extend(debouncer.handle_result(result, Millis(self.now)));
-            }
-        }
-
+        let subjects = self.state.device_subjects();
+        let changes =
+            self.state.alert_changes(&self.settings, subjects, &mut AlertDebouncer::default(), self.now);
         if !changes.is_empty() {
             self.state.propose(self.now, changes);
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use quire_proto::address;
 use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply as Evidence;
-use quire_proto::id::{DeviceId, Epoch, Millis};
+use quire_proto::id::{DeviceId, Millis};
 use quire_proto::store::printer_change::Finding;
 use quire_proto::store::{
-    AddressOutcome, Alert, AlertDelivery, AlertRow, AlertTold, AlertsTold, Heard, PrinterChange,
-    RecordDiagnoses, Refusal, ReportPrinterReach,
+    AddressOutcome, AlertDelivery, AlertRow, AlertTold, AlertsTold, PrinterChange, RecordDiagnoses, Refusal,
+    ReportPrinterReach,
 };
 
 use super::super::*;
@@ -21,14 +21,13 @@ use super::meters::SplitSource;
 use super::scenario::Random;
 use super::world::{Reply, World};
 use super::{DAY, HOUR, MINUTE};
-use crate::alert::{self, AlertDebouncer, RuleEvaluator};
+use crate::alert::{self, AlertDebouncer};
 use crate::discovery::sweep_result::UnitOutcomes;
 use crate::hints::lost::{LostPrinter, LostPrinters};
 use crate::network::printer_reach;
-use crate::planner::{self, NodeView, PlanView};
 use crate::schedule::pacing;
 use crate::schedule::scheduler::{OwnedDevice, Scheduler, Task, TaskLimits};
-use crate::settings::{AlertRule, Settings};
+use crate::settings::Settings;
 use crate::silence::address::NodeEvidence;
 use crate::silence::batch::{DiagnosisTarget, ProbeBatch};
 use crate::silence::losses;
@@ -60,7 +59,6 @@ pub(super) struct LivingSite<'w> {
     world: &'w World,
     state: StateFixture,
     settings: Arc<Settings>,
-    rules: Vec<AlertRule>,
     random: Random,
     now: u64,
     tick: u64,
@@ -96,7 +94,6 @@ impl<'w> LivingSite<'w> {
         let mut site = LivingSite {
             world,
             state: StateFixture::of_three(quire_proto::CLUSTER_VERSION),
-            rules: alert::rules_in_force(&settings),
             scheduler: Scheduler::new(
                 settings.discovery.schedule.clone(),
                 settings.metering.every_ms,
@@ -159,10 +156,8 @@ impl<'w> LivingSite<'w> {
         }
     }
 
-    fn apply(&mut self, command: Kind) -> Answer {
-        let answer = self.state.apply_at(self.now, command);
-        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
-        answer
+    fn apply(&mut self, command: Kind) {
+        self.state.apply_ok_at(self.now, command);
     }
 
     fn follow_events(&mut self, tick_start: u64) {
@@ -170,7 +165,7 @@ impl<'w> LivingSite<'w> {
             Arc::make_mut(&mut self.settings).discovery.paused ^= true;
         }
         if self.world.fail_overs.iter().any(|at| (tick_start..self.now).contains(at)) {
-            self.state.claim = self.claim(0);
+            self.state.take_claim(self.now, self.alive());
             self.debouncer = AlertDebouncer::new(Millis(self.now));
             self.changed.extend(self.devices.keys().map(|id| format!("device/{id}")));
         }
@@ -183,18 +178,13 @@ impl<'w> LivingSite<'w> {
             meta.claim_renewed_at_ms = now;
         });
         if (now - self.world.begins_at).is_multiple_of(6 * HOUR) {
-            self.claim(self.state.claim);
+            self.state.renew_claim(self.now, self.alive());
         }
         self.follow_nodes();
     }
 
-    fn claim(&mut self, renews: u64) -> u64 {
-        let alive = NODES.into_iter().filter(|node| self.world.is_alive(*node, self.now));
-        let heard = alive.map(|node| Heard { node, ..Heard::default() }).collect();
-        match self.apply(Kind::Claim(Claim { node: 1, renews, heard, ..Claim::default() })) {
-            Answer::Epoch(epoch) => epoch,
-            other => panic!("{other:?}"),
-        }
+    fn alive(&self) -> Vec<u64> {
+        NODES.into_iter().filter(|node| self.world.is_alive(*node, self.now)).collect()
     }
 
     fn follow_nodes(&mut self) {
@@ -205,22 +195,15 @@ impl<'w> LivingSite<'w> {
         }
 
         for (member, (_, draining)) in rows::members(&self.state.tables).unwrap().into_iter().zip(&nodes) {
-            let member = Member { draining: *draining, zone: "hq".into(), ..member };
-            self.state.tables.change(|tables| tables.put(Table::Members, &number_key(member.id), &member));
+            self.state.put_member(&Member { draining: *draining, zone: "hq".into(), ..member });
         }
         self.nodes = nodes;
-        self.claim(self.state.claim);
+        self.state.renew_claim(self.now, self.alive());
         self.plan();
     }
 
     fn plan(&mut self) {
-        let members = rows::members(&self.state.tables).unwrap();
-        let nodes = members
-            .iter()
-            .map(|member| NodeView::of(member, self.world.is_alive(member.id, self.now), Millis(0)));
-        let view =
-            PlanView::read(&self.state.tables, &self.settings, nodes.collect(), Millis(self.now)).unwrap();
-        self.apply(Kind::Plan(planner::to_command(Epoch(self.state.claim), &planner::plan(&view))));
+        self.state.plan(&self.settings, self.now, |node| self.world.is_alive(node, self.now));
 
         self.units = rows::units(&self.state.tables).unwrap();
         self.units.sort_by_key(|row| row.prefix.parse::<ipnet::IpNet>().unwrap());
@@ -374,9 +357,7 @@ impl<'w> LivingSite<'w> {
 
     fn commit_spools(&mut self) {
         for (node, observations) in std::mem::take(&mut self.spools) {
-            let observations =
-                observations.iter().map(|observation| observation.encode_to_vec().into()).collect();
-            self.apply(Kind::Record(Record { node, observations }));
+            self.apply(record_command(node, &observations));
         }
 
         if std::mem::take(&mut self.has_new_devices) {
@@ -572,7 +553,6 @@ impl<'w> LivingSite<'w> {
     fn evaluate_rules(&mut self, ledger: &Ledger<'_>) -> bool {
         let now = Millis(self.now);
         let mut subjects = std::mem::take(&mut self.changed);
-        let meta = rows::meta(&self.state.tables).unwrap();
         if !subjects.is_empty()
             && self.world.incidents.iter().any(|incident| incident.fault == super::world::Fault::Password)
         {
@@ -596,28 +576,20 @@ impl<'w> LivingSite<'w> {
                 .map(|_| NETWORKS.to_owned()),
         );
 
-        let evaluator = RuleEvaluator::new(&self.rules, &self.state.tables)
-            .unwrap()
-            .with_settings(Arc::clone(&self.settings));
-        let results = subjects.iter().flat_map(|subject| evaluator.evaluate(subject).unwrap());
-        let mut changes =
-            Vec::from_iter(results.filter_map(|result| self.debouncer.handle_result(result, now)));
+        let mut changes = self.state.alert_changes(&self.settings, subjects, &mut self.debouncer, self.now);
         self.debouncer.drop_due(now);
         if changes.is_empty() {
             return false;
         }
 
         changes.iter_mut().for_each(|change| change.targets = vec![MAILBOX.to_owned()]);
-        self.apply(Kind::Alert(Alert {
-            claim: self.state.claim,
-            settings_index: meta.settings_index,
-            changes,
-        }));
+        let answer = self.state.propose(self.now, changes);
+        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
         true
     }
 
     fn alerts(&self) -> Vec<AlertRow> {
-        let mut alerts: Vec<AlertRow> = self.state.tables.all(Table::Alerts, &[]).unwrap();
+        let mut alerts = self.state.alerts();
         alerts.retain(|alert| alert.waits == 0);
         alerts
     }

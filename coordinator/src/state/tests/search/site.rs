@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use quire_proto::id::{Epoch, Millis, UnitId};
+use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::printer_change::Finding;
-use quire_proto::store::{Heard, PassMark, PrinterChange, ReportPrinterReach, SurveyMark};
+use quire_proto::store::{PassMark, PrinterChange, ReportPrinterReach, SurveyMark};
 
 use super::super::*;
 use crate::discovery::order::StepAction;
 use crate::health::rate::{ShareRequest, fair_shares};
 use crate::network::block::{self, OctetSet};
 use crate::network::printer_reach;
-use crate::planner::{self, NodeView, PlanView, Searchers};
+use crate::planner::Searchers;
 use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepKind, StepResult};
 use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::progress;
@@ -124,8 +124,7 @@ impl SearchSite {
             seq: 0,
         };
 
-        let meta = Meta { cluster_version, ..rows::meta(&site.state.tables).unwrap() };
-        site.state.tables.change(|tables| rows::put_meta(tables, &meta));
+        site.state.edit_meta(|meta| meta.cluster_version = cluster_version);
         (1..=3).for_each(|node| site.start(node));
         site.configure(discovery);
         site
@@ -147,7 +146,7 @@ impl SearchSite {
             cluster_version: VERSION_17,
             ..Member::default()
         };
-        self.state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
+        self.state.put_member(&member);
         self.searches.insert(id, BlockSearch::new(id));
         self.plan();
     }
@@ -163,8 +162,7 @@ impl SearchSite {
 
     pub(super) fn apply(&mut self, command: Kind) {
         self.now += 1;
-        let answer = self.state.apply_at(self.now, command);
-        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
+        self.state.apply_ok_at(self.now, command);
         self.plan();
     }
 
@@ -182,20 +180,8 @@ impl SearchSite {
 
     /// Commits a plan, and lets the nodes read all rows.
     pub(super) fn plan(&mut self) {
-        let heard = self.searches.keys().map(|node| Heard { node: *node, ..Heard::default() }).collect();
-        let meta = Meta { heard, ..rows::meta(&self.state.tables).unwrap() };
-        self.state.tables.change(|tables| rows::put_meta(tables, &meta));
-
-        let members = rows::members(&self.state.tables).unwrap();
-        let nodes = members
-            .iter()
-            .map(|member| NodeView::of(member, self.searches.contains_key(&member.id), Millis(0)));
-        let view =
-            PlanView::read(&self.state.tables, &self.settings, nodes.collect(), Millis(self.now)).unwrap();
-        self.state.apply_at(
-            self.now,
-            Kind::Plan(planner::to_command(Epoch(self.state.claim), &planner::plan(&view))),
-        );
+        self.state.set_heard(self.nodes());
+        self.state.plan(&self.settings, self.now, |node| self.searches.contains_key(&node));
 
         self.searchers = Searchers::read(&self.state.tables, &self.settings).unwrap();
         self.rules.schedule = self.settings.discovery.schedule.clone();
@@ -248,9 +234,8 @@ impl SearchSite {
     fn record(&mut self, node: u64, observation: Observation) {
         self.seq += 1;
         let id = observation.unit.parse().unwrap();
-        let observations =
-            vec![Observation { seq: self.seq, at_ms: self.now, ..observation }.encode_to_vec().into()];
-        self.state.apply_at(self.now, Kind::Record(Record { node, observations }));
+        let observation = Observation { seq: self.seq, at_ms: self.now, ..observation };
+        self.state.apply_at(self.now, record_command(node, &[observation]));
         self.follow(&id);
 
         // A network's first answer changes its other units too.
