@@ -197,6 +197,19 @@ fn nodes_with(reply: Reply) -> Vec<NodeEvidence> {
 }
 
 #[test]
+fn description_tells_a_prompt_host_unreachable_from_a_late_one_and_from_a_missing_route() {
+    for (reply, is_host_unreachable, expected) in [
+        (Reply::NoHost, true, "host unreachable, from a router"),
+        (Reply::NoRoute, true, "host unreachable at once, from a router"),
+        (Reply::NoRoute, false, "no route at a router"),
+    ] {
+        let evidence =
+            Ok(AddressEvidence { reply: reply.into(), is_host_unreachable, ..AddressEvidence::default() });
+        assert_eq!(NodeEvidence { node: "n1".into(), evidence, hears_icmp: true }.describe(), expected);
+    }
+}
+
+#[test]
 fn range_gets_only_the_controls_that_can_explain_its_replies() {
     // The quick and the slow controls.
     let cases: [(&[Reply], bool, [usize; 2]); 9] = [

@@ -94,6 +94,34 @@ fn late_fault_on_the_path_joins_another_ranges_loss_only_once_it_is_confirmed() 
 }
 
 #[test]
+fn printer_that_was_off_for_a_day_joins_no_other_ranges_loss_when_its_router_stops_reporting_it() {
+    const WAS_OFF: Edit = |it| it.silence.causes |= bit(SwitchedOff);
+    const A_DAY_LATER: Edit = |it| it.overdue.since_ms = Some(it.silence.cause_since_ms - DAY_MS - 1);
+    let cases: [(&[Edit], bool); 4] = [
+        (&[WAS_OFF, A_DAY_LATER], true),
+        (&[WAS_OFF, |it| it.overdue.since_ms = Some(it.silence.cause_since_ms - DAY_MS)], false),
+        (&[WAS_OFF, OFF_BY_HABIT], false),
+        (&[A_DAY_LATER], false),
+    ];
+    for (case, (edits, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(site().may_be_transient(&edited(Unexplained, edits)), expected, "{case}");
+    }
+}
+
+#[test]
+fn fault_may_have_begun_until_the_latest_cause_was_found_if_the_printer_looks_lost_or_was_seen_on() {
+    let cases: [(Cause, &[Edit], u64); 4] = [
+        (Refused, &[], ONSET + HOUR_MS),
+        (SwitchedOff, &[], ONSET),
+        (SwitchedOff, &[|it| it.silence.causes |= bit(IgnoresSnmp)], ONSET + HOUR_MS),
+        (SwitchedOff, &[|it| it.silence.causes |= bit(Refused)], ONSET),
+    ];
+    for (case, (cause, edits, latest_ms)) in cases.into_iter().enumerate() {
+        assert_eq!(edited(cause, edits).onset(), ONSET - HOUR_MS..=latest_ms, "{case}");
+    }
+}
+
+#[test]
 fn printer_that_falls_asleep_later_on_its_first_evening_joins_the_same_loss() {
     // The silent printers of its range of ten.
     let cases: [(Cause, &[Edit], usize, bool); 6] = [
@@ -262,6 +290,14 @@ fn loss_keeps_its_cause_until_half_of_its_members_show_another_and_none_its_own(
         loss.follow_cause(&site(), &Vec::from_iter(&members));
         assert_eq!(loss.cause(), after, "{case}");
     }
+}
+
+#[test]
+fn loss_by_a_rejected_login_takes_the_latest_reason() {
+    let mut loss = loss(LoginRejected);
+    loss.reason = "unknown user".into();
+    loss.follow_cause(&site(), &[&showing(LoginRejected)]);
+    assert_eq!(loss.reason, "wrong password");
 }
 
 #[test]

@@ -218,6 +218,9 @@ fn loss_behind_two_routers_says_so_and_each_range_names_its_own() {
     let routers = review(&site).unwrap().ranges.into_iter().map(|range| range.diagnosis.unwrap().router);
     assert_eq!(Vec::from_iter(routers), ["10.9.0.1", "10.9.0.2"]);
     assert!(text(&losses(&site_of([behind("10.9.0.1")]))[0]).contains("at 10.9.0.1 refuses"));
+
+    let unnamed = text(&losses(&site_of([behind(""), behind("10.9.0.2")]))[0]);
+    assert_eq!(unnamed, text(&losses(&site_of([behind(""), behind("")]))[0]));
 }
 
 #[test]
@@ -305,7 +308,7 @@ fn loss_is_notified_again_once_it_has_doubled_and_stopped_growing() {
 fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
     // The members, the peak, those that have come back, and the hours since the last change.
     type Case<'a> = (Cause, &'a [Edit], usize, u32, u32, u64, bool);
-    let cases: [Case<'_>; 14] = [
+    let cases: [Case<'_>; 15] = [
         (Refused, &[], 2, 5, 0, 2, false),
         (Refused, &[UNCONFIRMED], 2, 5, 0, 2, true),
         (Refused, &[NO_FAULT, OFF_BY_HABIT], 20, 22, 2, 2, false),
@@ -314,6 +317,7 @@ fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
         (Refused, &[], 2, 5, 3, 2, true),
         (Refused, &[], 2, 5, 3, 1, false),
         (Refused, &[], 2, 2, 0, 2, false),
+        (Refused, &[UNCONFIRMED], 2, 2, 0, 2, false),
         (Refused, &[OFF_BY_HABIT], 3, 5, 2, 2, false),
         (Refused, &[NO_FAULT], 3, 5, 2, 2, false),
         (Refused, &[NO_FAULT, OFF_BY_HABIT], 3, 5, 2, 2, true),
@@ -360,6 +364,30 @@ fn ended_loss_is_kept_for_an_hour_and_a_new_one_gets_another_subject() {
         ["network/hq:10.0.0.0/24/refused", "network/hq:10.0.0.0/24/refused/2"]
     );
     assert_eq!(subjects(NOW - 2 * HOUR_MS), ["network/hq:10.0.0.0/24/refused"]);
+}
+
+#[test]
+fn loss_has_begun_later_only_by_a_new_member_that_fell_silent_with_the_others() {
+    for (hours_later, extended_hours) in [(2, 2), (3, 0)] {
+        let later = SilentPrinter { last_seen_ms: ONSET + hours_later * HOUR_MS, ..showing(Refused) };
+        let printers = [vec![edited(Refused, &[MEMBER]); 3], vec![later]].concat();
+        let site = site_with_loss(Refused, printers, 3, 0);
+
+        assert_eq!(counts(&site), [(Refused, 4)]);
+        assert_eq!(losses(&site)[0].onset_to_ms, ONSET + extended_hours * HOUR_MS);
+    }
+}
+
+#[test]
+fn no_loss_opens_while_a_hundred_others_last() {
+    for (lasting, ended, opens) in [(99, 1, true), (100, 0, false)] {
+        let mut site = site_of([(30, vec![showing(Refused); 3])]);
+        let other = |id| LossRow { id, ended_at_ms: if id > lasting { NOW } else { 0 }, ..loss(SnmpOff).0 };
+        site.losses.losses = (1..=lasting + ended).map(other).collect();
+        site.losses.last_id = lasting + ended;
+
+        assert_eq!(losses(&site).iter().any(|loss| loss.cause() == Refused), opens, "{lasting}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::cluster::{AddressEvidence, EarlierRefusal};
-use quire_proto::store::{NodeReach, PrinterGroup, SilenceProbe};
+use quire_proto::store::{Heard, Member, Meta, NodeReach, PrinterGroup, SilenceProbe};
 
 use super::super::address::{NeighbourEvidence, NodeEvidence};
 use super::super::batch::{ProbeBatch, TargetEvidence};
@@ -15,8 +15,8 @@ use super::super::probes::DiagnosisRound;
 use super::super::site::SiteSilence;
 use super::fixture::*;
 use crate::settings::Settings;
-use crate::store::rows::DAY_MS;
-use crate::store::tables::MemoryTables;
+use crate::store::rows::{self, DAY_MS};
+use crate::store::tables::{MemoryTables, Table};
 use crate::version::VERSION_17;
 
 fn rounds(site: &SiteSilence<'_>, busy: &[u64]) -> Vec<DiagnosisRound> {
@@ -118,6 +118,61 @@ fn each_reader_gets_its_own_round_in_which_the_ranges_take_turns() {
 
     site.meta.cluster_version = VERSION_17;
     assert_eq!(shapes(&site), [(1, 12, 4, 4), (3, 12, 4, 4)]);
+}
+
+/// The members 1 to 3 of the zone `hq`, of which these are alive.
+fn cluster(alive: &[u64]) -> MemoryTables {
+    let heard = alive.iter().map(|node| Heard { node: *node, ..Heard::default() }).collect();
+    let meta = Meta { heard, ..Meta::default() };
+
+    let mut tables = MemoryTables::default();
+    tables.change(|tables| {
+        rows::put_meta(tables, &meta);
+        for id in 1..=3 {
+            let member = Member { id, zone: "hq".into(), ..Member::default() };
+            tables.put(Table::Members, &rows::number_key(id), &member);
+        }
+    });
+    tables
+}
+
+#[test]
+fn printer_is_probed_by_its_last_reader_while_that_works_although_another_node_has_its_range() {
+    let mut site = site_of([(30, vec![showing(Unprobed)])]);
+    site.printers[0].node = 2;
+
+    for (alive, prober) in [([1, 2], 2), ([1, 3], 1)] {
+        let rounds = DiagnosisRound::plan(&cluster(&alive), &site, &BTreeSet::new()).unwrap();
+        assert_eq!(Vec::from_iter(rounds.iter().map(|round| round.node)), [prober]);
+    }
+}
+
+#[test]
+fn round_takes_a_minute_at_the_nodes_share_of_the_lowest_rate_but_has_at_least_twelve_printers() {
+    // The settings, the network's own rate, and the printers of a round.
+    for (discovery, network_rate, expected) in [
+        ("rate = 50", None, 40),
+        ("rate = 50\nrate_per = 'node'", None, 120),
+        ("rate = 50", Some(5), 20),
+        ("rate = 50", Some(1), 12),
+    ] {
+        let settings = Settings::parse(&format!("[discovery]\n{discovery}")).unwrap();
+        let mut site = SiteSilence { settings: &settings, ..site_of([(200, vec![showing(Unprobed); 200])]) };
+        site.ranges[0].rate = network_rate;
+
+        let rounds = DiagnosisRound::plan(&cluster(&[1, 2, 3]), &site, &BTreeSet::new()).unwrap();
+        assert_eq!(rounds[0].targets.len(), expected, "{discovery} {network_rate:?}");
+    }
+}
+
+#[test]
+fn host_that_answers_for_itself_leaves_the_slow_probe_of_its_range_to_a_silent_one() {
+    let last = vec![edited(IgnoresSnmp, &[UNCONFIRMED]), showing(Unprobed)];
+    let site = site_of(vec![(30, vec![showing(Unprobed); 2]); 11].into_iter().chain([(30, last)]));
+
+    let targets = rounds(&site, &[]).remove(0).targets;
+    let in_last = targets.iter().filter(|target| target.unit == "hq:10.0.11.0/24");
+    assert_eq!(Vec::from_iter(in_last.map(|target| target.is_quick)), [true, false]);
 }
 
 #[test]
