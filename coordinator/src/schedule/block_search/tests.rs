@@ -383,3 +383,23 @@ fn paced_search_covers_its_period_within_the_search_hours() {
     }
     assert!(ranges.len() >= 195, "{} of 200 ranges", ranges.len());
 }
+
+#[test]
+fn crowded_paced_search_is_behind_only_in_networks_that_are_always_searched() {
+    let short_hours = "{ prefix = '10.1.0.0/16', search_hours = '00:00-12:00' }";
+    // The ranges of a block that is always searched, and of one with short hours.
+    for (ranges, is_behind) in [([40, 0], true), ([0, 40], false), ([40, 40], false)] {
+        let mut search = BlockSearch::new(OWNER);
+        for minute in 0..240 {
+            let now = NOW + minute * MINUTE;
+            search.follow(&rules_with_hours("name = 'all'", short_hours, now), Millis(now));
+            if minute == 0 {
+                for (second, count) in (0..).zip(ranges).filter(|(_, count)| *count > 0) {
+                    search.set_row(&block_row(second, NOW, &vec![RangeProgress::FINISHED; count]));
+                }
+            }
+            search.silent_steps();
+        }
+        assert_eq!(search.is_behind(), is_behind, "{ranges:?}");
+    }
+}

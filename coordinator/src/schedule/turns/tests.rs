@@ -171,6 +171,56 @@ fn only_a_live_range_of_a_large_network_is_sampled_between_its_passes_if_the_nod
 }
 
 #[test]
+fn open_sweep_whose_silence_is_unconfirmed_is_repeated_by_one_other_node() {
+    let repeating = |unit: &TestUnit| {
+        let searches = unit.surveys(0).into_iter().filter(|(_, depth)| *depth == Search);
+        Vec::from_iter(searches.map(|(node, _)| node))
+    };
+    let mut unit = TestUnit::range(LARGE, 3);
+    unit.row.unconfirmed = OctetSet::from_iter([0]).encode();
+    unit.set_searched(2, START - 1);
+    assert_eq!(repeating(&unit), [0_u64; 0], "the sweep has ended");
+
+    unit.row.sweep = Some(SweepMark { started_at_ms: START, ..SweepMark::default() });
+    assert_eq!(repeating(&unit), [3], "it has waited longest");
+
+    unit.set_searched(3, START);
+    assert_eq!(repeating(&unit), [0_u64; 0]);
+}
+
+#[test]
+fn open_sweep_is_repeated_at_once_only_if_its_node_gets_no_answers_nearby() {
+    for (sweeper, is_repeated) in [(3, true), (1, false)] {
+        let mut unit = TestUnit::range(SMALL, 3);
+        unit.row.search = None;
+        unit.row.sweep = Some(SweepMark { started_at_ms: START, ..SweepMark::default() });
+        unit.set_searched(sweeper, START);
+        unit.close_neighbour();
+
+        assert_eq!(unit.turns().repeating_node().is_some_and(|node| node != 3), is_repeated, "{sweeper}");
+    }
+}
+
+#[test]
+fn first_probes_between_sweeps_wait_for_an_hour_after_the_sweep_but_later_ones_keep_their_slot() {
+    const MINUTE: u64 = 60_000;
+    let next_probes_ms = |swept_at_ms, probed_at_ms| {
+        let mut unit = TestUnit::range(SMALL, 1);
+        unit.row.sweep =
+            Some(SweepMark { started_at_ms: swept_at_ms, finished: true, ..SweepMark::default() });
+        unit.log().probed_at_ms = probed_at_ms;
+
+        let settings = SurveySettings { between_sweeps: true, ..SurveySettings::default() };
+        unit.turns().between_sweeps(1, settings).unwrap().round_ms
+    };
+    let slot_ms = next_probes_ms(START, 1_000 * START);
+
+    assert_eq!(next_probes_ms(slot_ms - 61 * MINUTE, 0), slot_ms);
+    assert_eq!(next_probes_ms(slot_ms - MINUTE, 0), slot_ms + 59 * MINUTE);
+    assert_eq!(next_probes_ms(START, slot_ms - MINUTE), slot_ms);
+}
+
+#[test]
 fn silent_range_of_a_large_network_gets_no_survey_after_its_sample_or_without_a_log() {
     let mut unit = TestUnit::range(LARGE, 2);
     unit.entry(2).round_ms = START;
