@@ -23,6 +23,7 @@ mod builtin;
 mod lost_meters;
 mod lost_printers;
 mod maintenance;
+mod monthly_mail;
 mod pending;
 mod rejected_logins;
 mod replaced_printers;

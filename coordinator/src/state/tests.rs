@@ -28,6 +28,7 @@ mod sent_packets;
 mod settings_size;
 mod takeovers;
 mod upkeep;
+mod versions;
 
 /// A one-node cluster with one granted unit, to which a test applies commands.
 pub(super) struct StateFixture {

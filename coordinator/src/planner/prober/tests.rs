@@ -9,13 +9,14 @@ mod site;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_proto::store::{AlertChange, Claim, DeviceRow, Member, NodeReach};
+use quire_proto::store::{AlertChange, AlertRow, Claim, DeviceRow, Member, NodeReach};
 
 use super::*;
 use crate::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
 use crate::health::NodeHealth;
 use crate::health::overdue::{WorkWatch, is_only_unassigned_work};
 use crate::planner::{OnlyReaders, Survivors, silent_segments};
+use crate::store::alert_keys;
 use site::{HOSTS, Paths, ProbedSite, RANGES, address};
 
 const PRINTERS: usize = (RANGES * HOSTS) as usize;
@@ -223,6 +224,16 @@ fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
         RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
     evaluator.add_unread_printers(&mut alert).unwrap();
     assert!(alert.what.contains("Only n3 reaches 8 printers"), "{}", alert.what);
+
+    // The alert is open, and gets another severity.
+    site.edit_meta(|meta| meta.alerts_open = 1);
+    let open = AlertRow { subject: alert.subject.clone(), open: true, ..AlertRow::default() };
+    site.tables
+        .change(|tables| tables.put(Table::Alerts, &alert_keys::key(true, &open.subject, &open.rule), &open));
+    let evaluator =
+        RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
+    evaluator.add_unread_printers(&mut alert).unwrap();
+    assert_eq!(alert.what.matches("Only n3").count(), 1, "{}", alert.what);
 }
 
 #[test]

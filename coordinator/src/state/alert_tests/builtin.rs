@@ -86,4 +86,27 @@ fn local_alert_reaches_the_web_admin_when_a_builtin_rule_takes_it_over() {
     assert!(matches!(state.pending_alert_updates()[..], [(_, true)]));
 
     assert!(open_after_low(&mut state, &[], 4).is_empty(), "switched off");
+    assert_eq!(state.alerts()[0].why, "the rule is gone");
+}
+
+#[test]
+fn empty_conditions_clear_a_sites_own_alert_only_if_the_printer_reports_them() {
+    let own =
+        rules("[[alert]]\nname = 'service'\nwhen = 'conditions contains \"service-requested\"'\nnotify = []");
+    for is_reported in [true, false] {
+        let mut state = StateFixture::new();
+        open_after(&mut state, &own, 1, SupplyKind::Toner, SupplyState::Ok, &[Condition::ServiceRequested]);
+
+        let mut observation = read(2, 5, &[]);
+        let Some(What::Reading(stored)) = &mut observation.what else { panic!("no reading") };
+        let mut reading = convert::decode(stored).unwrap();
+        if is_reported {
+            reading.sources.insert("conditions".into(), "1.3.6.1.2.1.25.3.5.1.2".into());
+        }
+        *stored = convert::encode(&reading);
+        state.record(1, &[observation]);
+        state.evaluate_and_apply(30_000, &own);
+
+        assert_eq!(state.alerts()[0].open, !is_reported);
+    }
 }

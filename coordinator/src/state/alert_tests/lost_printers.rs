@@ -376,8 +376,8 @@ fn lifted_firewall_rule_ends_its_doubt_with_the_first_read_and_gets_a_sweep() {
     assert_eq!((site.doubts().len(), site.state.unit().asked_at_ms), (0, 30_000));
 }
 
-/// Adds branches with one printer each, which all miss two reads.
-fn lose_branches(site: &mut Site, count: u8, got: &AddressEvidence) {
+/// Adds networks with one printer each, and returns a reading of each.
+fn add_branches(site: &mut Site, count: u8) -> Vec<Observation> {
     let prefix = |branch: u8| format!("10.1.{branch}.0/24");
     let grant = |branch: u8| Grant {
         unit: format!("hq:{}", prefix(branch)),
@@ -400,15 +400,22 @@ fn lose_branches(site: &mut Site, count: u8, got: &AddressEvidence) {
         address: format!("10.1.{branch}.10:161"),
         ..read(0, 20 + branch, &[])
     };
-    (0..count).for_each(|branch| site.record(at_branch(branch)));
+    let readings = Vec::from_iter((0..count).map(at_branch));
+    readings.iter().for_each(|reading| site.record(reading.clone()));
+    readings
+}
+
+/// Adds branches with one printer each, which all miss two reads.
+fn lose_branches(site: &mut Site, count: u8, got: &AddressEvidence) {
+    let readings = add_branches(site, count);
     let ids = Vec::from_iter((0..count).map(|branch| site.device(20 + branch).id));
 
     for _ in 0..2 {
         site.now += HOUR;
-        for (branch, id) in (0..count).zip(&ids).flat_map(|missing| [missing; 2]) {
+        for (reading, id) in readings.iter().zip(&ids).flat_map(|missing| [missing; 2]) {
             site.record(Observation {
                 what: Some(What::Silence(Silence { device: id.clone() })),
-                ..at_branch(branch)
+                ..reading.clone()
             });
         }
         assert_eq!(site.probe(got).len(), usize::from(count));

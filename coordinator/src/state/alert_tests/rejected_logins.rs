@@ -88,6 +88,17 @@ fn later_device_reads_correct_the_sweep_result_and_the_rejected_login_alert() {
 }
 
 #[test]
+fn login_that_a_sweep_finds_rejected_at_a_known_printer_waits_for_its_next_read() {
+    let mut state = StateFixture::new();
+    state.record(1, &[read(1, 5, &[])]);
+    state.record(1, &[mark(2, 15_000, true, &[(5, AddressOutcome::Rejected)])]);
+    assert_eq!(state.open_alerts(), []);
+
+    state.record(1, &[Observation { at_ms: 16_000, ..read(3, 5, &[]) }]);
+    assert_eq!(state.open_alerts().len(), 1, "it was read without SNMP");
+}
+
+#[test]
 fn rejected_login_alert_shows_the_latest_reason_even_before_any_sweep() {
     let mut state = StateFixture::new();
     for (seq, reason) in [(1, WRONG), (2, "user meter: wrong privacy password")] {

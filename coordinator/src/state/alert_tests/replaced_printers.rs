@@ -34,13 +34,15 @@ impl Site {
     }
 
     fn record(&mut self, host: u8, observation: Observation) {
+        self.record_at(format!("10.0.0.{host}:161"), observation);
+    }
+
+    fn record_at(&mut self, address: String, observation: Observation) {
         self.seq += 1;
         self.now_ms += 1_000;
 
-        let address = format!("10.0.0.{host}:161");
         let observation = Observation { seq: self.seq, at_ms: self.now_ms, address, ..observation };
-        let observations = vec![prost::Message::encode_to_vec(&observation).into()];
-        self.state.apply_at(self.now_ms, Kind::Record(quire_proto::store::Record { node: 1, observations }));
+        self.state.apply_at(self.now_ms, record_command(1, &[observation]));
     }
 
     fn read_at(&mut self, printer: u8, host: u8) {
@@ -149,6 +151,23 @@ fn printer_that_works_beside_the_old_one_for_up_to_a_week_succeeds_it() {
 
         site.read_at(50, 10);
         assert_eq!(site.successors(), expected, "version {version}, after {hours} hours");
+    }
+}
+
+#[test]
+fn printer_that_works_beside_the_old_one_succeeds_it_only_if_a_later_search_found_it() {
+    // The range in which it was found, and how long after the old one.
+    for (third, later_ms, succeeds) in [(0, 0, false), (0, 60_000, true), (1, 60_000, false), (1, HOUR, true)]
+    {
+        let mut site = Site::swept();
+        site.now_ms += later_ms;
+        let unit = format!("hq:10.0.{third}.0/24");
+        site.record_at(format!("10.0.{third}.50:161"), Observation { unit, ..read(0, 50, &[]) });
+
+        site.now_ms += HOUR;
+        site.read_all(&[10, 11, 12]);
+        site.read_at(50, 10);
+        assert_eq!(site.successors(), Vec::from_iter(succeeds.then_some((10, 50))), "{third} {later_ms}");
     }
 }
 

@@ -106,6 +106,21 @@ fn open_alert_follows_the_severity_of_its_rule_without_a_message() {
 }
 
 #[test]
+fn open_alert_keeps_its_severity_if_its_printer_was_read_since_the_evaluation() {
+    let mut site = Site::new();
+    site.set_level(10, 5);
+    let mut rules = low_toner();
+    rules[0].severity = Some(AlertSeverity::Critical);
+    let changes = proposed_changes(&site.state.tables, &rules, &mut AlertDebouncer::default(), 50_000);
+    assert_eq!(changes.len(), 1);
+
+    site.set_level(10, 4);
+    site.state.propose(50_000, changes);
+
+    assert_eq!(alert::severity(&site.state.alerts()[0]), AlertSeverity::Info);
+}
+
+#[test]
 fn snoozed_network_sends_only_what_is_still_open_at_the_end() {
     let mut site = Site::new();
     site.set_level(11, ENOUGH);
@@ -198,6 +213,71 @@ fn snooze_of_a_rule_or_a_zone_holds_no_other_alert() {
 }
 
 #[test]
+fn snooze_holds_a_printers_alert_only_if_each_part_of_its_scope_fits() {
+    let other_device = Site::new().device(200).id;
+    let device = Site::new().device(10).id;
+    let fitting = AlertSnooze {
+        rule: "Low Toner".into(),
+        subject: format!("device/{device}/supply/1"),
+        device,
+        zone: "hq".into(),
+        networks: vec!["10.0.1.0/24".into(), "10.0.0.0/25".into()],
+        ..AlertSnooze::default()
+    };
+
+    for (asked, is_held) in [
+        (fitting.clone(), true),
+        (AlertSnooze { rule: "toner empty".into(), ..fitting.clone() }, false),
+        (AlertSnooze { subject: format!("device/{other_device}/supply/1"), ..fitting.clone() }, false),
+        (AlertSnooze { device: other_device, ..fitting.clone() }, false),
+        (AlertSnooze { zone: "lyon".into(), ..fitting.clone() }, false),
+        (AlertSnooze { networks: vec!["10.0.0.128/25".into()], ..fitting }, false),
+    ] {
+        let mut site = Site::new();
+        site.begin(asked.clone());
+        site.set_level(10, 5);
+        assert_eq!(site.is_quiet(), is_held, "{asked:?}");
+    }
+}
+
+#[test]
+fn alert_about_the_cluster_is_in_no_network_and_one_about_a_range_in_those_around_it() {
+    let of_rule = AlertSnooze { rule: "own rule".into(), ..AlertSnooze::default() };
+    for (subject, asked, is_held) in [
+        ("cluster", of_rule.clone(), true),
+        ("cluster", of_network("0.0.0.0/0"), false),
+        ("node/1", of_rule, true),
+        ("unit/hq:10.0.0.0/24", of_network("10.0.0.0/16"), true),
+        ("unit/hq:10.0.0.0/24", of_network("10.0.0.0/25"), false),
+        ("network/hq:10.0.0.0/24", of_network("10.0.0.0/24"), true),
+    ] {
+        let mut site = Site::new();
+        site.begin(asked);
+
+        let change = AlertChange {
+            rule: "own rule".into(),
+            subject: subject.into(),
+            raised: true,
+            ..AlertChange::default()
+        };
+        site.state.propose(35_000, vec![change]);
+        assert_eq!(site.state.alerts()[0].snooze.is_some(), is_held, "{subject}");
+    }
+}
+
+#[test]
+fn full_list_of_snoozes_takes_no_new_one_but_an_extension() {
+    let mut site = Site::new();
+    let mut is_refused = |number: u16| {
+        let [high, low] = number.to_be_bytes();
+        matches!(site.begin(of_network(&format!("10.{high}.{low}.0/24"))), Answer::Rejected(_))
+    };
+
+    assert_eq!((0..600).find(|number| is_refused(*number)), Some(500));
+    assert!(!is_refused(0));
+}
+
+#[test]
 fn extended_snooze_replaces_the_earlier_one_and_sends_nothing_at_its_old_end() {
     let mut site = Site::new();
     site.begin(of_network("10.0.0.0/24"));
@@ -237,6 +317,48 @@ fn acknowledged_loss_is_sent_when_it_has_grown() {
     site.lose(200, true);
 
     assert_eq!(site.send(), [true]);
+    assert_eq!(snooze::list(&site.state.tables).unwrap(), [], "it holds no other alert");
+}
+
+#[test]
+fn acknowledgement_of_a_network_is_removed_when_its_loss_spreads_to_another() {
+    let mut site = Site::new();
+    site.lose(10, false);
+    site.send();
+    site.begin(AlertSnooze { acknowledges: true, ..of_network("10.0.0.0/25") });
+
+    site.lose(200, false);
+
+    assert_eq!(site.send(), [true]);
+    assert_eq!(snooze::list(&site.state.tables).unwrap(), []);
+}
+
+#[test]
+fn answers_and_audit_entries_name_the_kind_and_the_scope() {
+    let device = Site::new().device(10).id;
+    let of_printer = AlertSnooze { device: device.clone(), ..AlertSnooze::default() };
+    let of_rule = AlertSnooze { rule: "low toner".into(), ..of_printer.clone() };
+    let acknowledge = AlertSnooze { acknowledges: true, ..of_network("10.0.0.0/24") };
+
+    for (asked, verb, kind, scope) in [
+        (of_printer, "snoozed", "snooze", format!("the printer {device}")),
+        (of_rule, "snoozed", "snooze", format!("“low toner” for the printer {device}")),
+        (acknowledge, "acknowledged", "acknowledgement", "Office".to_owned()),
+    ] {
+        let mut site = Site::new();
+        site.set_level(10, 5);
+        let answer = site.begin(AlertSnooze { about: "Office".into(), reason: "ordered".into(), ..asked });
+        site.end_due(UNTIL);
+
+        let until = "until 1970-01-01 00:15 UTC (1 open alert)";
+        assert_eq!(answer, Answer::Changes(format!("{verb} Office {until}: ordered")));
+        let mut audit: Vec<AuditRow> = site.state.tables.all(Table::Audit, &[]).unwrap();
+        assert_eq!(
+            audit.pop().unwrap().what,
+            format!("ended the {kind} of {scope}, with 1 open alert to send")
+        );
+        assert_eq!(audit.pop().unwrap().what, format!("{verb} {scope} {until}: `ordered`"));
+    }
 }
 
 #[test]

@@ -98,6 +98,31 @@ crate::slow_tests::slow_proptest! {
 }
 
 #[test]
+fn search_for_a_displaced_device_follows_256_addresses_and_takes_16_vacant_ones() {
+    let nth = |n: u16| format!("10.0.{}.{}:161", n / 256, n % 256);
+    // The devices that each have the former address of the next, and the former addresses of the last one.
+    for (chain, vacant, expected) in [(255, 1, 1), (256, 1, 0), (1, 17, 16)] {
+        let mut state = StateFixture::new();
+        for n in 0..chain {
+            let former = if n + 1 < chain { n + 1..n + 2 } else { chain..chain + vacant };
+            let row =
+                DeviceRow { id: n.to_string(), addresses: former.map(nth).collect(), ..DeviceRow::default() };
+            state.tables.change(|tables| {
+                tables.put(Table::Devices, row.id.as_bytes(), &row);
+                tables.put_bytes(
+                    Table::Evidence,
+                    rows::address_key("hq", &nth(n)).as_bytes(),
+                    row.id.clone().into(),
+                );
+            });
+        }
+
+        let lost = DeviceRow { zone: "hq".into(), addresses: vec![nth(0)], ..DeviceRow::default() };
+        assert_eq!(candidates(&state.tables, lost).unwrap().len(), expected, "{chain} {vacant}");
+    }
+}
+
+#[test]
 fn displaced_device_is_searched_at_the_former_address_of_its_successor() {
     let mut site = ReassignedSite::new(vec![1, 0]);
     site.observe(0, 1);

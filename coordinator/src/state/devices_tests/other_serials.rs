@@ -84,3 +84,26 @@ fn usb_string_that_two_printers_share_does_not_join_them() {
 
     assert_eq!(state.devices().len(), 2);
 }
+
+#[test]
+fn other_serial_number_joins_no_printer_of_another_vendor() {
+    let of_vendor = |mut observation: Observation, vendor: Option<&str>| {
+        let Some(What::Reading(stored)) = &mut observation.what else { panic!("no reading") };
+        let mut reading = convert::decode(stored).unwrap();
+        reading.facts.vendor = vendor.map(str::to_owned);
+        *stored = convert::encode(&reading);
+        observation
+    };
+
+    for (before, after, devices) in [
+        (Some("HP"), Some("HP"), 1),
+        (None, Some("HP"), 1),
+        (Some("HP"), None, 1),
+        (Some("HP"), Some("Canon"), 2),
+    ] {
+        let mut state = StateFixture::new();
+        submit(&mut state, &[of_vendor(reading_at(1, 1, USB_STRING, &[]), before)]);
+        submit(&mut state, &[of_vendor(reading_at(2, 1, BY_IPP, &[USB_STRING]), after)]);
+        assert_eq!(state.devices().len(), devices, "{before:?} {after:?}");
+    }
+}

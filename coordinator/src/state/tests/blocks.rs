@@ -15,6 +15,7 @@ use crate::network::block::{self, Block, OctetSet};
 use crate::planner::{self, NodeView, PlanChange, PlanView, UnitSpec};
 use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepResult};
 use crate::schedule::evidence::UnitEvidence;
+use crate::schedule::expected_packets::SearchedSpace;
 use crate::schedule::turns::UnitTurns;
 use crate::schedule::unit_totals::UnitTotals;
 use crate::settings::Settings;
@@ -260,6 +261,17 @@ fn every_node_gets_a_part_of_a_slash_15_and_a_slash_16_keeps_its_ranges() {
     assert_eq!([1, 2, 3].map(|node| site.totals().of_node(NodeId(node)).units), [172, 170, 170]);
 
     assert_eq!(Site::new("segments = [\"10.0.0.0/16\"]").range_rows().len(), 256);
+}
+
+#[test]
+fn searched_space_counts_the_ranges_of_blocks_once_and_only_those_with_life_as_live() {
+    let mut site = Site::new(FEW_BLOCKS);
+    site.hosts.extend([1, 10].map(|host| Ipv4Addr::new(10, 1, 77, host)));
+    site.read_printer("10.1.64.0/24", "10.1.64.9");
+    site.finish_sweep();
+
+    let [space] = &SearchedSpace::of_units(&site.rows())[..] else { panic!("not one large network") };
+    assert_eq!((space.addresses, space.live_addresses, space.is_large), (32 * 256, 2 * 256, true));
 }
 
 #[test]

@@ -5,14 +5,18 @@ use quire_proto::store::unit_probe::State;
 use quire_proto::store::{PrinterChange, ProbeChange, ReportPrinterReach, ReportProbes, Upgrade};
 
 use super::*;
-use crate::version::{VERSION_13, VERSION_14, VERSION_15};
+use crate::version::{VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 
 /// A node's answer from a printer that node 1 reads.
 fn printer_answer(node: u64) -> Kind {
+    printer_finding(node, Finding::Answers)
+}
+
+fn printer_finding(node: u64, finding: Finding) -> Kind {
     let change = PrinterChange {
         unit: UNIT.into(),
         hosts: vec![5].into(),
-        finding: Finding::Answers.into(),
+        finding: finding.into(),
         hops: None,
         last_reader: 1,
         ..PrinterChange::default()
@@ -60,6 +64,23 @@ fn printers_are_silent_for_a_node_that_loses_its_route_and_unprobed_when_it_is_b
     answers_after(printer_answer(3));
     assert_eq!(answers_after(route(3, false, Some("10.0.1.0/25"))), [None, Some(true)], "a link elsewhere");
     assert_eq!(answers_after(route(3, true, None)), [None, Some(true)]);
+}
+
+#[test]
+fn node_is_cut_off_from_a_range_that_it_has_lost_only_while_others_reach_it() {
+    let mut state = StateFixture::of_three(VERSION_16);
+    let mut cut_off_after = |node, finding| {
+        state.apply_ok(printer_finding(node, finding));
+        Vec::from_iter(state.unit().cut_off.iter().map(|absence| absence.node))
+    };
+    (1..=2).for_each(|node| drop(cut_off_after(node, Finding::Answers)));
+
+    assert_eq!(cut_off_after(3, Finding::Silent), [0_u64; 0], "it never got an answer");
+    assert_eq!(cut_off_after(2, Finding::Silent), [2]);
+    assert_eq!(cut_off_after(2, Finding::Answers), [0_u64; 0]);
+
+    assert_eq!(cut_off_after(2, Finding::Silent), [2]);
+    assert_eq!(cut_off_after(1, Finding::Silent), [0_u64; 0], "all have lost it");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Losses from reads to texts: two faults at once, rare reads, and a review of a large site.
 
+use quire_proto::store::{Absence, PrinterSilence, SilenceProbe, SilentCounts};
+
 use super::*;
 use crate::schedule::scheduler::OwnedDevice;
 use crate::version::VERSION_18;
@@ -169,6 +171,9 @@ fn first_sign_of_a_fault_makes_rare_reads_due_once() {
         site.settings = Settings::parse(&format!("[metering]\nevery = '{every}'")).unwrap();
         site.state.edit_meta(|meta| meta.cluster_version = version);
         site.miss_next_read(10..11, &reply(got));
+        let silence = SiteSilence::read(&site.state.tables, &site.settings, Millis(site.now)).unwrap();
+        assert_eq!(losses::review(&silence).map_or(0, |changes| changes.reads.len()), due.len());
+
         site.review();
         assert_eq!(site.due_hosts(), due, "{every} {version} {got:?}");
 
@@ -179,9 +184,59 @@ fn first_sign_of_a_fault_makes_rare_reads_due_once() {
     }
 }
 
+#[test]
+fn fault_makes_the_rare_reads_of_other_networks_due_only_if_several_printers_show_it() {
+    for (silent, is_due) in [(10..12, false), (10..13, true)] {
+        let mut site = Site::new();
+        site.settings = Settings::parse("[metering]\nevery = '24h'").unwrap();
+        add_branches(&mut site, 1);
+
+        site.miss_next_read(silent, &reply(Reply::Engine));
+        site.review();
+        assert_eq!(site.device(20).due_at_ms > 0, is_due);
+    }
+}
+
+#[test]
+fn printer_without_a_habit_is_told_after_three_days_of_which_only_one_was_a_working_day() {
+    type Edit = fn(&mut DeviceRow);
+    const HAS_HABIT: Edit = |device| {
+        let from_minute = ((START + 9 * HOUR) / 60_000) as u32;
+        device.absences = vec![Absence { from_minute, minutes: 14 * 60, causes: 0 }];
+    };
+    const WAS_BEHIND_FAULT: Edit = |device| {
+        let silence = device.silence.as_mut().unwrap();
+        silence.path_open_since_ms = silence.since_ms + HOUR;
+    };
+
+    let cases: [(&str, Edit, bool); 4] = [
+        ("1h", |_| (), true),
+        ("1h", HAS_HABIT, false),
+        ("1h", WAS_BEHIND_FAULT, false),
+        ("2h", |_| (), false),
+    ];
+    for (case, (every, edit, is_told)) in cases.into_iter().enumerate() {
+        let mut site = Site::new();
+        site.settings =
+            Settings::parse(&format!("[metering]\nevery = '{every}'\nhours = 'Mon-Fri 08:00-16:00'"))
+                .unwrap();
+
+        // From Friday to Monday.
+        for days in [4, 3] {
+            site.now += days * rows::DAY_MS + HOUR;
+            site.miss(10..11);
+        }
+        site.state.renew_claim(site.now, [1]);
+        let mut device = DeviceRow { served_before_ms: 7 * rows::DAY_MS, ..site.device(10) };
+        edit(&mut device);
+        site.state.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+
+        assert_eq!(site.open_rules(), Vec::from_iter(is_told.then_some("printer silent")), "{case}");
+    }
+}
+
 /// A site whose printers have two weeks of nights, and have all been silent for two days.
 fn silent_site(printers: u32) -> Site {
-    use quire_proto::store::{Absence, PrinterSilence, SilenceProbe, SilentCounts};
     const PER_RANGE: u32 = 50;
 
     let mut site = Site::new();
