@@ -74,3 +74,12 @@ pub fn sleep_until(at: Instant) -> impl Future<Output = ()> + Send {
 pub fn sleep(duration: Duration) -> impl Future<Output = ()> + Send {
     sleep_until(monotonic() + duration)
 }
+
+/// The result of `work`, or `None` if it has none by `at`, a time of [`monotonic`].
+pub async fn timeout_at<T>(at: Instant, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        result = work => Some(result),
+        () = sleep_until(at) => None,
+    }
+}

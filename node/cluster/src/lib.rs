@@ -116,9 +116,9 @@ pub use storage::releases::{MAX_RELEASE_PART_BYTES, ReleaseCache};
 pub use storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 
 use pki::join_token::JoinToken;
-use raft::propose::Proposer;
+use raft::proposer::Proposer;
 use raft::timing::RaftTiming;
-use raft::{RaftPeer, TypeConfig};
+use raft::{RaftPeer, TypeConfig, propose};
 
 /// The command line's options for a start. On later starts, given values replace the stored ones.
 #[derive(Clone, Debug, Default)]
@@ -322,7 +322,7 @@ impl Cluster {
 
     /// Sends a command to the leader and waits until it is applied there.
     pub async fn propose(&self, kind: command::Kind, timeout: Duration) -> Result<Outcome, ProposeError> {
-        self.proposer().propose(kind, timeout).await
+        propose::propose(self.proposer(), kind, timeout).await
     }
 
     /// Like [`Cluster::propose`], but never forwards. For commands that another leader must not commit, such
@@ -335,7 +335,7 @@ impl Cluster {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        self.proposer().propose_as_leader(kind, timeout).await
+        propose::propose_as_leader(self.proposer(), kind, timeout).await
     }
 
     /// Like [`Cluster::propose_as_leader`], for a job of the Web Admin. The job runs once however often it is
@@ -346,7 +346,7 @@ impl Cluster {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        self.proposer().propose_job(id, kind, timeout).await
+        propose::propose_job(self.proposer(), id, kind, timeout).await
     }
 
     /// Whether a member is alive, as far as this node knows. This node always is. Another member is alive if the
@@ -366,12 +366,12 @@ impl Cluster {
 
     /// What the cluster waits for, if its version is too old for any work.
     pub fn upgrade_wait(&self) -> Option<String> {
-        self.proposer().upgrade_wait()
+        propose::upgrade_wait(self.proposer())
     }
 
     /// Waits until the cluster's version allows work.
     pub async fn wait_upgraded(&self) {
-        self.proposer().wait_upgraded().await;
+        propose::wait_upgraded(self.proposer()).await;
     }
 
     /// A consistent view of this node's tables.

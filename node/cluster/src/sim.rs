@@ -1,7 +1,7 @@
 //! Exports for the simulation and for tests of real nodes.
 //!
-//! They are the admission logic, the change feed, the health task, Raft's configuration, and access to the
-//! data directory of a stopped node.
+//! They are the admission logic, the change feed, the health task, proposals, Raft's configuration, and
+//! access to the data directory of a stopped node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,6 +16,10 @@ use quire_coordinator::store::tables::{MemoryTables, Table};
 
 pub use super::admission::{AdmissionReplies, AdmissionState};
 pub use super::health::task::{HealthHost, run_health};
+pub use super::raft::propose::{
+    ProposeAttempt, ProposerHost, WriteResult, encode, propose, propose_as_leader, propose_encoded,
+    propose_job, try_local,
+};
 pub use super::raft::timing::followed_beat_ms;
 pub use super::storage::change_feed::ChangeFeed;
 pub use super::storage::spool::{SpoolStart, SpoolStore};

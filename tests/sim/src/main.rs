@@ -9,7 +9,8 @@
 //! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
 //!   outbox and its window, membership, fast elections and log retention.
 //! - From the node: the leader task (`leader::task`), the health task (`cluster::health`), admission
-//!   (`cluster::admission`), the change feed, the spool, and the reading of outbox entries.
+//!   (`cluster::admission`), proposals (`cluster::raft::propose`), the change feed, the spool, and the reading of
+//!   outbox entries.
 //! - The collector with its searches, reads, reach probes and stand-ins, down to the SNMP engine's packets.
 //!
 //! Simulated, because the real parts need sockets or RocksDB:

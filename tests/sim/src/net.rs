@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use quire_cluster::sim::ProposeAttempt;
 use quire_proto::cluster::{AttendReply, AttendRequest, HealthReport};
-use quire_proto::store::Outcome;
 
 use super::checks::Checks;
 use super::node::raft::{SimEntry, SimSnapshotMeta, SimVote, Types};
@@ -113,10 +113,8 @@ pub enum SimReply {
     Snapshot(SimVote),
     /// Success, with nothing to return.
     Done,
-    /// The outcome of a proposed command.
-    Outcome(Outcome),
-    /// This node does not lead. Holds the leader's id, if it is known.
-    Elsewhere(Option<u64>),
+    /// The result of a forwarded command.
+    Proposed(ProposeAttempt),
     Attend(AttendReply),
     Probe(Option<HealthReport>),
     /// An encoded `Record` command with the pulled observations.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ipnet::IpNet;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quire_cluster::sim::propose;
 use quire_coordinator::planner::{self, UnitSpec};
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, max_silence_ms};
 use quire_coordinator::settings::Settings;
@@ -146,8 +147,9 @@ fn new_setup(world: &SimWorld, me: u64, machine: usize, bootstraps: bool) -> Nod
 /// Proposes an operator's command on a node, as its console would. Returns `None` if that fails.
 pub async fn command(node: &Arc<SimNode>, kind: Kind) -> Option<Answer> {
     let proposer = Arc::clone(node);
-    let task =
-        async move { proposer.propose(kind, COMMAND_TIMEOUT).await.ok().and_then(|outcome| outcome.result) };
+    let task = async move {
+        propose(&*proposer, kind, COMMAND_TIMEOUT).await.ok().and_then(|outcome| outcome.result)
+    };
     spawn_in(Some(Arc::clone(&node.process)), task).await.ok().flatten()
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quire_cluster::sim::propose;
 use rand::RngExt as _;
 use tokio_util::sync::CancellationToken;
 
@@ -148,7 +149,7 @@ impl SimWorld {
 
         let may_work = setup.bootstraps || setup.just_joined || liveness::await_admission(&node).await;
         if setup.bootstraps {
-            let _ = node.propose(node.bootstrap_command(), Duration::from_secs(30)).await;
+            let _ = propose(&*node, node.bootstrap_command(), Duration::from_secs(30)).await;
         }
         if may_work {
             node.spawn_tasks();

@@ -25,6 +25,7 @@ use super::rpc::client::TrafficClass;
 use super::rpc::health_server;
 use super::{Cluster, RaftRole};
 use crate::clock;
+use crate::raft::propose::{ProposerHost as _, propose_encoded};
 use task::HealthHost;
 
 /// Longer than the timeouts of the tests themselves.
@@ -197,7 +198,7 @@ impl HealthHost for NodeHost<'_> {
             return None;
         }
 
-        proposer.propose_encoded(&command, COMMIT_TIMEOUT).await.ok().map(drop)
+        propose_encoded(proposer, &command, COMMIT_TIMEOUT).await.ok().map(drop)
     }
 
     async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {

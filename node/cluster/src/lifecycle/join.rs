@@ -34,7 +34,8 @@ use crate::pki::cluster_secret::ClusterSecret;
 use crate::pki::join_token::JoinToken;
 use crate::pki::renewal::{certificate_expiry, signing_ca};
 use crate::pki::trust_roots::TrustRoots;
-use crate::raft::propose::Proposer;
+use crate::raft::propose;
+use crate::raft::proposer::Proposer;
 use crate::raft::run_blocking;
 use crate::rpc::anonymous::AnonymousCaller;
 use crate::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
@@ -201,7 +202,7 @@ impl JoinService {
             }),
             None => command::Kind::Join(join),
         };
-        let committed = self.proposer.commit(command, LONG_COMMIT_TIMEOUT).await;
+        let committed = propose::commit(&self.proposer, command, LONG_COMMIT_TIMEOUT).await;
         let Outcome { index, result, .. } =
             committed.map_err(|error| Status::unavailable(error.to_string()))?;
 

@@ -28,7 +28,8 @@ use crate::pki::renewal::CertRenewer;
 use crate::pki::trust_roots::TrustRoots;
 use crate::raft::compaction::LogSize;
 use crate::raft::log_writer::{LogWriter, LogWriterJoiner};
-use crate::raft::propose::Proposer;
+use crate::raft::propose::propose;
+use crate::raft::proposer::Proposer;
 use crate::raft::snapshot::{IncomingSnapshot, OutgoingSnapshot};
 use crate::raft::state_machine::StateMachine;
 use crate::raft::status::{self, RaftStatus};
@@ -183,7 +184,7 @@ pub(crate) async fn commit_alone(
     }
 
     let committed = loop {
-        match engine.proposer.propose(command.clone(), FIRST_COMMIT_TIMEOUT).await {
+        match propose(&engine.proposer, command.clone(), FIRST_COMMIT_TIMEOUT).await {
             // A recovery takes a finite number of entries, and `Done(false)` asks for the next.
             Ok(Outcome { result: Some(outcome::Result::Done(false)), .. }) => {}
             committed => break committed,

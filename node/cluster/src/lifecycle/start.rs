@@ -34,7 +34,8 @@ use crate::pki::cluster_secret::ClusterSecret;
 use crate::pki::join_token::JoinToken;
 use crate::pki::renewal::{certificate_expiry, renew_if_overdue};
 use crate::pki::trust_roots::TrustRoots;
-use crate::raft::propose::Proposer;
+use crate::raft::propose::propose;
+use crate::raft::proposer::Proposer;
 use crate::raft::{RaftPeer, RaftTuning, run_blocking};
 use crate::rpc::client::CloneSigns;
 use crate::storage::data_dir::{DB, DataDir, NodeMetadata, SET_ASIDE};
@@ -572,7 +573,7 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
                 ..UpdateMember::default()
             });
             if (!matches_except_vote || stores_votes)
-                && let Err(reason) = proposer.propose(update, LONG_COMMIT_TIMEOUT).await
+                && let Err(reason) = propose(&proposer, update, LONG_COMMIT_TIMEOUT).await
             {
                 tracing::info!(%reason, "cannot tell the cluster this node's new options or release yet; retrying");
             }

@@ -30,7 +30,8 @@ use super::node_keys::NodeKeys;
 use super::trust_roots::TrustRoots;
 use crate::clock;
 use crate::lifecycle::join::{ca_key_purpose, certificate_names};
-use crate::raft::propose::Proposer;
+use crate::raft::propose::{ProposerHost as _, propose};
+use crate::raft::proposer::Proposer;
 use crate::raft::run_blocking;
 use crate::raft::wire;
 use crate::storage::db::{DbView, key};
@@ -325,7 +326,7 @@ impl CertRenewer {
     }
 
     async fn commit(&self, update: UpdateMember) -> anyhow::Result<()> {
-        Ok(self.proposer.propose(command::Kind::UpdateMember(update), REQUEST_TIMEOUT).await.map(drop)?)
+        Ok(propose(&self.proposer, command::Kind::UpdateMember(update), REQUEST_TIMEOUT).await.map(drop)?)
     }
 
     /// Commits this node's certificate, CA and key generation if its member row differs.

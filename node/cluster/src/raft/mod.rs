@@ -2,7 +2,7 @@
 //!
 //! The rest of this folder:
 //!
-//! - `state_machine` applies entries, and `propose` brings commands to the leader.
+//! - `state_machine` applies entries, and `propose` brings commands to the leader, with the I/O of `proposer`.
 //! - `log_writer` writes the log with group commit, and `compaction` purges it.
 //! - `snapshot` sends and receives the tables.
 //! - `timing` adapts the heartbeat interval, and `scaled_clock` scales openraft's timeouts by it.
@@ -17,6 +17,7 @@
 pub(super) mod compaction;
 pub(super) mod log_writer;
 pub(super) mod propose;
+pub(super) mod proposer;
 pub(super) mod scaled_clock;
 pub(super) mod snapshot;
 pub(super) mod state_machine;

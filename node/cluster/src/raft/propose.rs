@@ -10,28 +10,24 @@
 //!
 //! The leader stamps each command that it accepts with its time (`led_at_ms`), which bounds the times of
 //! all other nodes. If the other clocks show that its own is wrong, it stamps theirs.
+//!
+//! The simulation runs this module, so it takes all time from `clock`, and all I/O and random numbers from a
+//! [`ProposerHost`].
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::RaftTypeConfig;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableReadExt};
-use quire_proto::cluster::propose_reply;
-use quire_proto::id::{Millis, NodeId};
+use quire_coordinator::store::tables::TableRead;
+use quire_proto::id::Millis;
 use quire_proto::message::SiteMessage;
-use quire_proto::store::{Command, Member, Observation, Outcome, command, outcome};
-use tokio::sync::watch;
+use quire_proto::store::{Command, Observation, Outcome, command, outcome};
 
-use super::{Proposal, Raft};
-use crate::admission::AdmissionState;
 use crate::clock;
-use crate::rpc::client::{RpcClient, known_peer};
-use crate::storage::db::NodeDb;
 
 /// Size limit of a command: about 5,000 observations of 800 bytes.
 pub const MAX_PROPOSAL_BYTES: usize = 4 << 20;
@@ -68,24 +64,53 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// Proposes on behalf of this node; clones share it.
-#[derive(Clone)]
-pub(crate) struct Proposer {
-    pub(crate) me: u64,
-    pub(crate) raft: Raft,
-    pub(crate) net: RpcClient,
-    pub(crate) store: NodeDb,
-    /// Whether this process may take part. `None` if it runs alone and needs no admission.
-    pub(crate) admission: Option<watch::Receiver<AdmissionState>>,
+/// The result of one attempt to propose a command.
+#[derive(Debug)]
+pub enum ProposeAttempt {
+    Done(Outcome),
+    /// Another node leads, or the leader is unknown.
+    NotLeader(Option<u64>),
+    /// The command may or may not have been accepted.
+    Unknown,
 }
 
-impl fmt::Debug for Proposer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Proposer(node {})", self.me)
+impl ProposeAttempt {
+    /// Whether some log may hold the command now, given whether one may have held it `before`. A refused
+    /// command enters no log.
+    fn may_be_in_log(&self, before: bool) -> bool {
+        before || !matches!(self, ProposeAttempt::NotLeader(_))
     }
 }
 
-pub(crate) fn encode(kind: command::Kind, job: &str, at: Millis) -> Result<Bytes, ProposeError> {
+/// Raft's answer to a write.
+pub type WriteResult<C> = Result<Outcome, RaftError<C, ClientWriteError<C>>>;
+
+/// The tables, Raft instance and network of the node that proposes.
+pub trait ProposerHost: Sync {
+    type Tables: TableRead;
+    type RaftTypes: RaftTypeConfig<NodeId = u64>;
+
+    fn node_id(&self) -> u64;
+    /// The tables as applied so far. `None` if they cannot be read, for which other code stops the node.
+    fn tables(&self) -> Option<Self::Tables>;
+    /// A process that is not admitted may be a clone. The cluster would take its observations for the
+    /// original's, and then drop the original's own as duplicates.
+    fn is_admitted(&self) -> bool;
+    /// The leader, as far as this node knows.
+    fn leader(&self) -> Option<u64>;
+    /// The time with which this node stamps commands as the leader.
+    fn cluster_time(&self) -> Millis;
+    /// The time that slow disks add to a commit.
+    fn commit_delay(&self) -> Duration;
+    fn random_id(&self) -> u128;
+    /// Gives a stamped command to this node's Raft, and waits until it is applied.
+    fn write(&self, command: Bytes) -> impl Future<Output = WriteResult<Self::RaftTypes>> + Send;
+    /// Sends a command to a peer, which writes it if it leads.
+    fn forward(&self, node: u64, command: Bytes) -> impl Future<Output = ProposeAttempt> + Send;
+}
+
+/// Encodes a command that is proposed at the time `at`. `job` is its id, or empty.
+pub fn encode(kind: command::Kind, job: &str, at: Millis) -> Result<Bytes, ProposeError> {
     let command = Command { at_ms: at.0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
     let command = Bytes::from(command.encode_to_vec());
     if command.len() > MAX_PROPOSAL_BYTES {
@@ -95,11 +120,11 @@ pub(crate) fn encode(kind: command::Kind, job: &str, at: Millis) -> Result<Bytes
 }
 
 /// A random id for commands that would be rejected if repeated, so that a retry gets the original outcome.
-fn dedup_id(kind: &command::Kind) -> String {
+fn dedup_id(host: &impl ProposerHost, kind: &command::Kind) -> String {
     use command::Kind::{DecideIdentity, RemoveMember, RemoveScript, RevokeToken, Rotate};
     let needs_id =
         matches!(kind, RemoveMember(_) | DecideIdentity(_) | RevokeToken(_) | RemoveScript(_) | Rotate(_));
-    if needs_id { format!("{:032x}", rand::random::<u128>()) } else { String::new() }
+    if needs_id { format!("{:032x}", host.random_id()) } else { String::new() }
 }
 
 /// The observation of a `Record` command that holds only one.
@@ -141,206 +166,180 @@ fn should_follow_redirect(leader: Option<u64>, target: Option<u64>, hops: u32) -
     leader.is_some() && leader != target && hops < MAX_REDIRECTS
 }
 
-enum ProposeAttempt {
-    Done(Outcome),
-    /// Another node leads, or the leader is unknown.
-    NotLeader(Option<u64>),
-    /// The command may or may not have been accepted.
-    Unknown,
+/// Sends a command to the leader and waits until it is applied there.
+pub async fn propose(
+    host: &impl ProposerHost,
+    kind: command::Kind,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
+    rejection_to_error(commit(host, kind, timeout).await?)
 }
 
-impl ProposeAttempt {
-    /// Whether some log may hold the command now, given whether one may have held it `before`. A refused
-    /// command enters no log.
-    fn may_be_in_log(&self, before: bool) -> bool {
-        before || !matches!(self, ProposeAttempt::NotLeader(_))
+/// Like [`propose`], but a rejection is an outcome, with the index of its entry.
+pub(crate) async fn commit(
+    host: &impl ProposerHost,
+    kind: command::Kind,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
+    if !upgrade::is_allowed_before(&kind) {
+        // Once all nodes are started, the upgrade takes only a moment.
+        let upgraded = clock::timeout_at(clock::monotonic() + timeout, wait_upgraded(host)).await;
+        if upgraded.is_none() {
+            check_upgraded(host)?;
+        }
+    }
+
+    let id = dedup_id(host, &kind);
+    let observation = single_observation(&kind);
+    let command = match encode(kind, &id, clock::now()) {
+        Err(ProposeError::TooLong(bytes)) => {
+            let dropped = observation.and_then(|observation| drop_oversized(observation, bytes));
+            return dropped.ok_or(ProposeError::TooLong(bytes));
+        }
+        encoded => encoded?,
+    };
+
+    let mut sent = false;
+    let retries = retry_until_done(host, &command, &mut sent);
+    let result = with_commit_timeout(timeout, || host.commit_delay(), retries).await;
+    result.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
+}
+
+/// Like [`propose`], but with one attempt and no forwarding. For commands that another leader must not commit.
+pub async fn propose_as_leader(
+    host: &impl ProposerHost,
+    kind: command::Kind,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
+    propose_job(host, "", kind, timeout).await
+}
+
+/// Like [`propose_as_leader`], for a job of the Web Admin.
+pub async fn propose_job(
+    host: &impl ProposerHost,
+    job: &str,
+    kind: command::Kind,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
+    if !upgrade::is_allowed_before(&kind) {
+        check_upgraded(host)?;
+    }
+    propose_encoded(host, &encode(kind, job, host.cluster_time())?, timeout).await
+}
+
+/// Like [`propose_as_leader`], for an encoded command.
+pub async fn propose_encoded(
+    host: &impl ProposerHost,
+    command: &Bytes,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
+    let attempt = with_commit_timeout(timeout, || host.commit_delay(), try_local(host, command)).await;
+    match attempt.transpose()? {
+        Some(ProposeAttempt::Done(outcome)) => rejection_to_error(outcome),
+        Some(ProposeAttempt::NotLeader(_)) => Err(ProposeError::NoQuorum),
+        Some(ProposeAttempt::Unknown) | None => Err(ProposeError::Timeout),
     }
 }
 
-impl Proposer {
-    pub(crate) async fn propose(
-        &self,
-        kind: command::Kind,
-        timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        rejection_to_error(self.commit(kind, timeout).await?)
+/// What a required upgrade waits for, if there is one.
+pub(crate) fn upgrade_wait(host: &impl ProposerHost) -> Option<String> {
+    let tables = host.tables()?;
+    if !upgrade::is_required(&rows::meta(&tables).ok()?) {
+        return None;
     }
+    Some(upgrade::describe_wait(&rows::members(&tables).ok()?, host.node_id()))
+}
 
-    /// Like [`Proposer::propose`], but a rejection is an outcome, with the index of its entry.
-    pub(crate) async fn commit(
-        &self,
-        kind: command::Kind,
-        timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        if !upgrade::is_allowed_before(&kind) {
-            // Once all nodes are started, the upgrade takes only a moment.
-            let upgraded = tokio::time::timeout(timeout, self.wait_upgraded()).await;
-            upgraded.or_else(|_| self.check_upgraded())?;
+/// Waits until no upgrade is required.
+pub(crate) async fn wait_upgraded(host: &impl ProposerHost) {
+    while upgrade_wait(host).is_some() {
+        clock::sleep(UPGRADE_POLL_INTERVAL).await;
+    }
+}
+
+fn check_upgraded(host: &impl ProposerHost) -> Result<(), ProposeError> {
+    upgrade_wait(host).map_or(Ok(()), |wait| Err(ProposeError::AwaitsUpgrade(wait)))
+}
+
+/// Runs work that waits for a commit, with a timeout that grows by the commit delay. `None` after the timeout.
+pub(super) async fn with_commit_timeout<T>(
+    timeout: Duration,
+    commit_delay: impl Fn() -> Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let began = clock::monotonic();
+    let deadline = || began + timeout + commit_delay();
+
+    let mut work = std::pin::pin!(work);
+    loop {
+        if let Some(result) = clock::timeout_at(deadline(), &mut work).await {
+            return Some(result);
         }
-
-        let id = dedup_id(&kind);
-        let observation = single_observation(&kind);
-        let command = match encode(kind, &id, clock::now()) {
-            Err(ProposeError::TooLong(bytes)) => {
-                let dropped = observation.and_then(|observation| drop_oversized(observation, bytes));
-                return dropped.ok_or(ProposeError::TooLong(bytes));
-            }
-            encoded => encoded?,
-        };
-
-        let mut sent = false;
-        let result =
-            self.net.timing().with_commit_timeout(timeout, self.retry_until_done(&command, &mut sent)).await;
-        result.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
-    }
-
-    /// Like [`Proposer::propose`], but with one attempt and no forwarding. For commands that another leader
-    /// must not commit.
-    pub(crate) async fn propose_as_leader(
-        &self,
-        kind: command::Kind,
-        timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        self.propose_job("", kind, timeout).await
-    }
-
-    /// Like [`Proposer::propose_as_leader`], for a job of the Web Admin.
-    pub(crate) async fn propose_job(
-        &self,
-        job: &str,
-        kind: command::Kind,
-        timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        if !upgrade::is_allowed_before(&kind) {
-            self.check_upgraded()?;
-        }
-        self.propose_encoded(&encode(kind, job, self.cluster_time())?, timeout).await
-    }
-
-    /// What a required upgrade waits for, if there is one. Other code stops the node if its tables cannot be read.
-    pub(crate) fn upgrade_wait(&self) -> Option<String> {
-        let tables = self.store.view().ok()?;
-        if !upgrade::is_required(&rows::meta(&tables).ok()?) {
+        // The delay is bounded, and may have grown meanwhile.
+        if deadline() <= clock::monotonic() {
             return None;
         }
-        Some(upgrade::describe_wait(&rows::members(&tables).ok()?, self.me))
     }
+}
 
-    /// Waits until no upgrade is required.
-    pub(crate) async fn wait_upgraded(&self) {
-        while self.upgrade_wait().is_some() {
-            tokio::time::sleep(UPGRADE_POLL_INTERVAL).await;
+/// Retries until a leader returns an outcome. `sent` tells the caller whether some log may hold the command.
+async fn retry_until_done(
+    host: &impl ProposerHost,
+    command: &Bytes,
+    sent: &mut bool,
+) -> Result<Outcome, ProposeError> {
+    let mut redirect = None;
+    let mut hops = 0;
+    for round in 0_usize.. {
+        if !host.is_admitted() {
+            clock::sleep(RETRY_PAUSE).await;
+            continue;
         }
-    }
 
-    fn check_upgraded(&self) -> Result<(), ProposeError> {
-        self.upgrade_wait().map_or(Ok(()), |wait| Err(ProposeError::AwaitsUpgrade(wait)))
-    }
-
-    fn cluster_time(&self) -> Millis {
-        self.net.timing().cluster_time(NodeId(self.me))
-    }
-
-    /// Like [`Proposer::propose_as_leader`], for an encoded command.
-    pub(crate) async fn propose_encoded(
-        &self,
-        command: &Bytes,
-        timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        let attempt = self.net.timing().with_commit_timeout(timeout, self.try_local(command)).await;
-        match attempt.transpose()? {
-            Some(ProposeAttempt::Done(outcome)) => rejection_to_error(outcome),
-            Some(ProposeAttempt::NotLeader(_)) => Err(ProposeError::NoQuorum),
-            Some(ProposeAttempt::Unknown) | None => Err(ProposeError::Timeout),
-        }
-    }
-
-    /// Retries until a leader returns an outcome. `sent` tells the caller whether some log may hold the command.
-    async fn retry_until_done(&self, command: &Bytes, sent: &mut bool) -> Result<Outcome, ProposeError> {
-        let mut redirect = None;
-        let mut hops = 0;
-        for round in 0_usize.. {
-            if !self.is_admitted() {
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
-            }
-
-            let target = redirect.take().or_else(|| self.leader()).or_else(|| self.next_member_to_ask(round));
-            let was_sent = *sent;
-            let attempt = match target {
-                Some(node) if node == self.me => {
-                    *sent = true;
-                    self.try_local(command).await?
-                }
-                Some(node) => self.try_remote(node, command, sent).await,
-                None => ProposeAttempt::NotLeader(None),
-            };
-            *sent = attempt.may_be_in_log(was_sent);
-
-            match attempt {
-                ProposeAttempt::Done(outcome) => return Ok(outcome),
-                ProposeAttempt::NotLeader(leader) => {
-                    redirect = leader;
-                    hops += 1;
-                    if !should_follow_redirect(leader, target, hops) {
-                        tokio::time::sleep(RETRY_PAUSE).await;
-                        hops = 0;
-                    }
-                }
-                ProposeAttempt::Unknown => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-        }
-        Err(ProposeError::NoQuorum)
-    }
-
-    /// A process that is not admitted may be a clone. The cluster would take its observations for the
-    /// original's, and then drop the original's own as duplicates.
-    pub(crate) fn is_admitted(&self) -> bool {
-        self.admission.as_ref().is_none_or(|admission| *admission.borrow() == AdmissionState::Open)
-    }
-
-    pub(crate) fn leader(&self) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.current_leader
-    }
-
-    /// Another member to ask for the leader. A node that moved to a new address receives no heartbeats.
-    fn next_member_to_ask(&self, round: usize) -> Option<u64> {
-        let members: Vec<Member> = self.store.view().ok()?.all(Table::Members, &[]).ok()?;
-        let others: Vec<u64> = members.iter().map(|member| member.id).filter(|id| *id != self.me).collect();
-        others.get(round.checked_rem(others.len())?).copied()
-    }
-
-    async fn try_local(&self, command: &Bytes) -> Result<ProposeAttempt, ProposeError> {
-        match self.raft.client_write(Proposal(stamp_leader_time(command, self.cluster_time()))).await {
-            Ok(written) => Ok(ProposeAttempt::Done(written.data.0)),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Ok(ProposeAttempt::NotLeader(to.leader_id.filter(|leader| *leader != self.me)))
-            }
-            Err(RaftError::APIError(_)) => Ok(ProposeAttempt::Unknown),
-            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
-        }
-    }
-
-    async fn try_remote(&self, node: u64, command: &Bytes, sent: &mut bool) -> ProposeAttempt {
+        let target = redirect.take().or_else(|| host.leader()).or_else(|| next_member_to_ask(host, round));
+        let was_sent = *sent;
+        // The timeout may end this function during the attempt.
         *sent = true;
-        match self.net.propose(node, known_peer(&self.raft, node), command.clone()).await {
-            Ok(propose_reply::Result::Outcome(bytes)) => {
-                Outcome::decode(bytes).map_or(ProposeAttempt::Unknown, ProposeAttempt::Done)
-            }
-            Ok(propose_reply::Result::Leader(0)) => ProposeAttempt::NotLeader(None),
-            Ok(propose_reply::Result::Leader(leader)) => ProposeAttempt::NotLeader(Some(leader)),
-            Err(status) => {
-                tracing::debug!(node, %status, "cannot forward a proposal to the leader");
-                match status.code() {
-                    tonic::Code::Unavailable
-                    | tonic::Code::PermissionDenied
-                    | tonic::Code::FailedPrecondition => ProposeAttempt::NotLeader(None),
-                    _ => ProposeAttempt::Unknown,
+        let attempt = match target {
+            Some(node) if node == host.node_id() => try_local(host, command).await?,
+            Some(node) => host.forward(node, command.clone()).await,
+            None => ProposeAttempt::NotLeader(None),
+        };
+        *sent = attempt.may_be_in_log(was_sent);
+
+        match attempt {
+            ProposeAttempt::Done(outcome) => return Ok(outcome),
+            ProposeAttempt::NotLeader(leader) => {
+                redirect = leader;
+                hops += 1;
+                if !should_follow_redirect(leader, target, hops) {
+                    clock::sleep(RETRY_PAUSE).await;
+                    hops = 0;
                 }
             }
+            ProposeAttempt::Unknown => clock::sleep(RETRY_PAUSE).await,
         }
+    }
+    Err(ProposeError::NoQuorum)
+}
+
+/// Another member to ask for the leader. A node that moved to a new address receives no heartbeats.
+fn next_member_to_ask(host: &impl ProposerHost, round: usize) -> Option<u64> {
+    let members = rows::members(&host.tables()?).ok()?;
+    let others: Vec<u64> =
+        members.iter().map(|member| member.id).filter(|id| *id != host.node_id()).collect();
+    others.get(round.checked_rem(others.len())?).copied()
+}
+
+/// Stamps a command and writes it, if this node leads. Fails only if its Raft has stopped.
+pub async fn try_local(host: &impl ProposerHost, command: &Bytes) -> Result<ProposeAttempt, ProposeError> {
+    match host.write(stamp_leader_time(command, host.cluster_time())).await {
+        Ok(outcome) => Ok(ProposeAttempt::Done(outcome)),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+            Ok(ProposeAttempt::NotLeader(to.leader_id.filter(|leader| *leader != host.node_id())))
+        }
+        Err(RaftError::APIError(_)) => Ok(ProposeAttempt::Unknown),
+        Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
     }
 }
 
@@ -416,11 +415,11 @@ mod tests {
         cluster.propose(command::Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
 
         let revoke = command::Kind::RevokeToken(RevokeToken { id: "t".into(), by: "test".into() });
-        let id = dedup_id(&revoke);
+        let id = dedup_id(cluster.proposer(), &revoke);
         let command = encode(revoke, &id, clock::now()).unwrap();
 
         for _ in 0..2 {
-            let Ok(ProposeAttempt::Done(outcome)) = cluster.proposer().try_local(&command).await else {
+            let Ok(ProposeAttempt::Done(outcome)) = try_local(cluster.proposer(), &command).await else {
                 panic!("not done")
             };
             rejection_to_error(outcome).unwrap();

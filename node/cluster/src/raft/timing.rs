@@ -158,27 +158,6 @@ impl RaftTiming {
         Duration::from_millis(self.latencies().disks.peer_delay_ms(NodeId(peer), self.now()))
     }
 
-    /// Runs work that waits for a commit, with a timeout that grows by the commit delay. `None` after the timeout.
-    pub(crate) async fn with_commit_timeout<T>(
-        &self,
-        timeout: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        let began = tokio::time::Instant::now();
-        let deadline = || began + timeout + Duration::from_millis(self.commit_delay_ms());
-
-        let mut work = std::pin::pin!(work);
-        loop {
-            if let Ok(result) = tokio::time::timeout_at(deadline(), &mut work).await {
-                return Some(result);
-            }
-            // The delay is bounded, and may have grown meanwhile.
-            if deadline() <= tokio::time::Instant::now() {
-                return None;
-            }
-        }
-    }
-
     /// Records that a write started at `begun` is on disk.
     pub(crate) fn record_fsync(&self, begun: Instant) {
         let took = clock::monotonic().saturating_duration_since(begun);
@@ -335,6 +314,7 @@ fn store_beat(store: &NodeDb, beat: u64) -> Result<(), NodeDbError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::propose::with_commit_timeout;
 
     #[test]
     fn small_change_of_the_heartbeat_interval_is_not_logged() {
@@ -362,6 +342,7 @@ mod tests {
         assert_eq!(timing.commit_delay_ms(), 0);
 
         let applying = timing.watch_apply(tokio::time::sleep(Duration::from_secs(3)));
-        assert_eq!(timing.with_commit_timeout(Duration::from_secs(2), applying).await, Some(()));
+        let commit_delay = || Duration::from_millis(timing.commit_delay_ms());
+        assert_eq!(with_commit_timeout(Duration::from_secs(2), commit_delay, applying).await, Some(()));
     }
 }

@@ -23,7 +23,8 @@ use quire_proto::store::{MakeRoom, Member, UpdateMember, command, outcome};
 use tokio::sync::watch;
 
 use super::db::{NodeDb, TableSizes};
-use crate::raft::propose::{ProposeError, Proposer};
+use crate::raft::propose::{ProposeError, propose, propose_as_leader};
+use crate::raft::proposer::Proposer;
 use crate::raft::run_blocking;
 use crate::raft::status::{RaftRole, RaftStatus};
 use crate::{OpenError, clock};
@@ -385,7 +386,7 @@ async fn delete_old_readings(
     };
 
     while *space.borrow() == DiskSpace::Short && given_up() < through {
-        let done = proposer.propose_as_leader(command::Kind::MakeRoom(MakeRoom {}), COMMIT_TIMEOUT).await?;
+        let done = propose_as_leader(proposer, command::Kind::MakeRoom(MakeRoom {}), COMMIT_TIMEOUT).await?;
         if done.result != Some(outcome::Result::Done(true)) {
             break;
         }
@@ -439,7 +440,7 @@ async fn report_problem(proposer: &Proposer, problem: String) {
     let Some(row) = row.flatten().filter(|row| row.trouble != problem) else { return };
 
     let update = UpdateMember { id: row.id, trouble: Some(problem), ..UpdateMember::default() };
-    if let Err(error) = proposer.propose(command::Kind::UpdateMember(update), COMMIT_TIMEOUT).await {
+    if let Err(error) = propose(proposer, command::Kind::UpdateMember(update), COMMIT_TIMEOUT).await {
         tracing::debug!(%error, "this node's disk state is not committed yet; retrying");
     }
 }

@@ -19,7 +19,8 @@ use quire_proto::store::{Observation, Record, command};
 use rocksdb::WriteBatch;
 
 use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
-use crate::raft::propose::Proposer;
+use crate::raft::propose::propose;
+use crate::raft::proposer::Proposer;
 
 /// The prefix of their keys in [`META`]. The former node's id and the reading's number follow, in 8 bytes each.
 const PREFIX: &[u8] = b"inherited/";
@@ -122,7 +123,7 @@ pub(crate) async fn commit_all(proposer: &Proposer) -> io::Result<()> {
 
         if !record.observations.is_empty() {
             let count = record.observations.len();
-            if let Err(error) = proposer.propose(command::Kind::Record(record), COMMIT_TIMEOUT).await {
+            if let Err(error) = propose(proposer, command::Kind::Record(record), COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "the former node's readings wait");
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;

@@ -568,11 +568,11 @@ async fn unadmitted_node_cannot_propose_and_the_leader_reports_its_own_acked_ind
     let (gate, admission) = watch::channel(AdmissionState::Waiting);
     let proposer = Proposer { admission: Some(admission), ..two.proposer().clone() };
 
-    let refused = proposer.propose(set_mode("service"), Duration::from_millis(300)).await;
+    let refused = propose::propose(&proposer, set_mode("service"), Duration::from_millis(300)).await;
     assert!(matches!(refused, Err(ProposeError::NoQuorum)), "{refused:?}");
 
     gate.send_replace(AdmissionState::Open);
-    let index = proposer.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
+    let index = propose::propose(&proposer, set_mode("service"), TIMEOUT).await.unwrap().index;
     let nodes = [&one, &two, &three];
     for node in nodes {
         wait_applied(node, index).await;

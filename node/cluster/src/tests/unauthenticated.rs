@@ -13,7 +13,7 @@ use super::*;
 use crate::admission::AdmissionState;
 use crate::lifecycle::join::JoinService;
 use crate::pki::join_token::JoinToken;
-use crate::raft::propose::Proposer;
+use crate::raft::proposer::Proposer;
 use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 
 /// One connection, which is not dialled again.

@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use ipnet::IpNet;
 use parking_lot::MutexGuard;
+use quire_cluster::sim::{ProposerHost as _, propose};
 use quire_cluster::{ChangeSubscriber, KeyError, LocalNode, ProposeError, SettingsError, Spool, VoteOption};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::settings::Settings;
@@ -109,11 +110,11 @@ impl CollectorHost for SimCollectorHost {
     }
 
     fn propose(&self, command: Kind, timeout: Duration) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
-        async move { Ok(self.node.propose(command, timeout).await?) }.boxed()
+        propose(&*self.node, command, timeout).boxed()
     }
 
     fn commit_delay(&self) -> Duration {
-        Duration::from_millis(self.node.timing.commit_delay_ms())
+        self.node.commit_delay()
     }
 
     fn hints(&self) -> &HintBoard {

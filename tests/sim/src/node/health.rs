@@ -3,18 +3,20 @@
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
+use quire_cluster::sim::{ProposerHost as _, encode, propose_encoded};
 use quire_coordinator::health::{
     HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
 };
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_node::sim::{AdmissionState, HealthHost};
+use quire_node::sim::HealthHost;
 use quire_proto::cluster::HealthReport;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Record;
 use quire_proto::store::command::Kind;
 
 use super::timing::successor_max_silence;
-use super::{SimNode, members, propose};
+use super::{SimNode, members, refusal};
 use crate::net::{ADMIN_MACHINE, SimReply, SimRequest};
 use crate::runtime::{beat_ms, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
 
@@ -23,7 +25,7 @@ const MAX_PULLED_OBSERVATIONS: usize = 64;
 
 impl SimNode {
     fn report_if_admitted(&self) -> Option<HealthReport> {
-        (*self.admission.borrow() == AdmissionState::Open).then(|| self.health().own_report(self.now()))
+        self.is_admitted().then(|| self.health().own_report(self.now()))
     }
 
     fn store_report(&self, from: u64, report: Option<HealthReport>) {
@@ -65,7 +67,7 @@ impl SimNode {
         }
 
         let record = Record { node: self.setup.me, observations };
-        SimReply::Results(propose::encode(Kind::Record(record), "", wall_clock_ms()))
+        encode(Kind::Record(record), "", Millis(wall_clock_ms())).map_or_else(refusal, SimReply::Results)
     }
 
     pub(super) async fn reaches_web_admin(&self) -> bool {
@@ -147,7 +149,7 @@ impl HealthHost for SimNode {
         let Ok(SimReply::Results(command)) = reply else { return None };
 
         self.checks.count("results pulled");
-        matches!(self.handle_forwarded(&command).await, SimReply::Outcome(_)).then_some(())
+        propose_encoded(self, &command, COMMIT_TIMEOUT).await.ok().map(drop)
     }
 
     async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quire_cluster::sim::propose_as_leader;
 use quire_cluster::{ProposeError, RaftRole, RaftStatus, SettingsError};
 use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::raft::membership::MembershipChange;
@@ -102,7 +103,7 @@ impl LeaderHost for SimNode {
     }
 
     async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
-        Ok(self.propose_local("", command, LEADER_COMMIT_TIMEOUT).await?)
+        propose_as_leader(self, command, LEADER_COMMIT_TIMEOUT).await
     }
 
     fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {

@@ -12,7 +12,7 @@ pub mod compaction;
 mod health;
 pub mod leader;
 pub mod liveness;
-pub mod propose;
+mod propose;
 pub mod raft;
 mod snmp;
 mod spool;
@@ -34,6 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use parking_lot::Mutex;
 use quire_cluster::Spool;
+use quire_cluster::sim::{ProposerHost as _, try_local};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
@@ -293,7 +294,7 @@ impl SimNode {
         if let SimRequest::Probe(report) = request {
             return self.answer_probe(envelope.from, report);
         }
-        if *self.admission.borrow() != AdmissionState::Open {
+        if !self.is_admitted() {
             return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
 
@@ -313,7 +314,9 @@ impl SimNode {
                 Ok(Err(error)) => refusal(error),
                 Err(fatal) => refusal(fatal),
             },
-            SimRequest::Propose(command) => self.handle_forwarded(&command).await,
+            SimRequest::Propose(command) => {
+                try_local(&*self, &command).await.map_or_else(refusal, SimReply::Proposed)
+            }
             SimRequest::PullResults(through) => self.next_results(through),
             SimRequest::TestWebAdmin if self.reaches_web_admin().await => SimReply::Done,
             SimRequest::TestWebAdmin => SimReply::Refused("no way to the Web Admin".to_owned()),

@@ -14,7 +14,7 @@ use quire_proto::id::{Millis, NodeId};
 
 use super::SimNode;
 use crate::net::FollowerTiming;
-use crate::runtime::{beat_ms, monotonic, monotonic_ms, sleep_ms, timeout, wall_clock_ms};
+use crate::runtime::{beat_ms, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
 
 const TUNE_INTERVAL_MS: u64 = 1_000;
 
@@ -85,21 +85,6 @@ impl SimTiming {
     /// The time that a peer's disk adds to its acknowledgement of entries.
     pub fn append_delay(&self, peer: u64) -> Duration {
         Duration::from_millis(self.latency.lock().disks.peer_delay_ms(NodeId(peer), monotonic_ms()))
-    }
-
-    /// Runs work with a timeout that grows by the commit delay.
-    pub async fn with_commit_timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let began = monotonic();
-        let remaining =
-            || (began + limit + Duration::from_millis(self.commit_delay_ms())).saturating_sub(monotonic());
-
-        let mut work = std::pin::pin!(work);
-        while !remaining().is_zero() {
-            if let Ok(result) = timeout(remaining(), &mut work).await {
-                return Some(result);
-            }
-        }
-        None
     }
 
     /// Records that Raft gave up on a request to a peer.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -20,10 +21,10 @@ use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
 use super::compaction::{SimCompaction, last_index};
-use super::peer_of;
 use super::raft::{SimPeer, SimVote, Types};
 use super::state_machine::SnapshotTables;
 use super::timing::SimTiming;
+use super::{SimNode, peer_of};
 use crate::disk::SimDisk;
 use crate::net::{LeaderTiming, NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use crate::runtime::{
@@ -54,6 +55,29 @@ pub struct SimRpcClient {
     pub compaction: SimCompaction,
     /// Knows the path to each peer, and whether this node has resigned.
     pub health: Arc<Mutex<NodeHealth>>,
+}
+
+impl SimNode {
+    /// The client with which this node calls its peers.
+    #[must_use]
+    pub fn rpc_client(&self) -> SimRpcClient {
+        let setup = &self.setup;
+        SimRpcClient {
+            machine: setup.machine,
+            me: setup.me,
+            net: self.net.clone(),
+            disk: setup.disk.clone(),
+            timing: self.timing.clone(),
+            compaction: self.compaction.clone(),
+            health: Arc::clone(&self.health),
+        }
+    }
+
+    /// A node's entry in Raft's membership.
+    #[must_use]
+    pub fn known_peer(&self, node: u64) -> Option<SimPeer> {
+        self.raft.metrics().borrow_watched().membership_config.membership().get_node(&node).cloned()
+    }
 }
 
 impl SimRpcClient {

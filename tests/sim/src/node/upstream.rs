@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
+use quire_cluster::sim::{propose_as_leader, propose_job};
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::upstream::window::SendWindow;
 use quire_node::sim::outbox_batch;
@@ -353,7 +354,7 @@ impl Session<'_> {
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
         let command = Kind::Ack(Ack { claim: self.epoch.0, through, sent_bytes: 0 });
-        if self.node.propose_local("", command, PROPOSE_TIMEOUT).await.is_err() {
+        if propose_as_leader(&**self.node, command, PROPOSE_TIMEOUT).await.is_err() {
             self.window.handle_ack_failed(self.node.meta().outbox_acked);
         }
     }
@@ -374,7 +375,7 @@ impl Session<'_> {
     async fn run_job(&self, job: &str) -> bool {
         let what = Some(AskWhat::SweepSegment(String::new()));
         let command = Kind::Ask(Ask { by: format!("job {job}"), what });
-        self.node.propose_local(job, command, PROPOSE_TIMEOUT).await.is_ok()
+        propose_job(&**self.node, job, command, PROPOSE_TIMEOUT).await.is_ok()
     }
 
     /// Commits a certificate for each member that has none.
@@ -385,7 +386,7 @@ impl Session<'_> {
 
         if !identities.is_empty() {
             let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
-            let _ = self.node.propose_local("", command, PROPOSE_TIMEOUT).await;
+            let _ = propose_as_leader(&**self.node, command, PROPOSE_TIMEOUT).await;
         }
     }
 }
