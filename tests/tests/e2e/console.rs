@@ -130,6 +130,7 @@ fn node_console_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     let mut client = Client::new(&cluster, "n1")?;
     ensure!(!client.get("/")?.expect(503, "not set up yet")?.body.contains(code));
     client.get("/livez")?.expect(200, "ok")?;
+    client.get("/manual/docs/console.html")?.expect(200, "Set up a node")?;
     client.get("/setup?code=wrong")?.expect(403, "not set up yet")?;
     client.post("/setup", &[("cluster", "hq")])?.expect(403, "not set up yet")?;
 
