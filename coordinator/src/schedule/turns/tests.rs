@@ -189,6 +189,26 @@ fn open_sweep_whose_silence_is_unconfirmed_is_repeated_by_one_other_node() {
 }
 
 #[test]
+fn node_that_takes_an_open_sweep_over_owes_no_survey_beside_it() {
+    for (owner, expected) in [(1, [(2, Sample), (3, Sample)].as_slice()), (2, &[(3, Sample)])] {
+        let mut unit = TestUnit::range(LARGE, 3);
+        let passes = Some(PassMark { first_done: true, populated: true, ..PassMark::default() });
+        unit.row.sweep = Some(SweepMark { started_at_ms: START, passes, ..SweepMark::default() });
+        unit.row.node = owner;
+
+        // Its printer has an access list, so every node owes a sample.
+        let result = |node| NodeReach { node, answers: node == 1, ..NodeReach::default() };
+        unit.row.devices = 1;
+        unit.row.printers =
+            vec![PrinterGroup { hosts: vec![5].into(), nodes: (1..=3).map(result).collect() }];
+        let hearing = |node| NodeReach { node, answers: true, ..NodeReach::default() };
+        unit.row.printers.push(PrinterGroup { hosts: vec![6].into(), nodes: (1..=3).map(hearing).collect() });
+
+        assert_eq!(unit.surveys(0), expected, "{owner}");
+    }
+}
+
+#[test]
 fn open_sweep_is_repeated_at_once_only_if_its_node_gets_no_answers_nearby() {
     for (sweeper, is_repeated) in [(3, true), (1, false)] {
         let mut unit = TestUnit::range(SMALL, 3);

@@ -59,6 +59,22 @@ fn guest_may_begin_the_next_sweep_but_neither_reopen_one_nor_go_on_after_the_own
 }
 
 #[test]
+fn any_node_replaces_the_open_sweep_of_a_block_that_it_names_from_version_16_on() {
+    for (version, is_named, is_replaced) in
+        [(VERSION_16, true, true), (VERSION_16, false, false), (VERSION_15, true, false)]
+    {
+        let mut site = SearchSite::with_open_block(version);
+        let open_since_ms = site.first().sweep.unwrap().started_at_ms;
+        site.now += HOUR;
+
+        let started_at_ms = if is_named { open_since_ms } else { 0 };
+        let row = site
+            .mark_first(2, What::Block(BlockMark { restart: true, started_at_ms, ..BlockMark::default() }));
+        assert_eq!(row.sweep.unwrap().started_at_ms > open_since_ms, is_replaced, "{version} {is_named}");
+    }
+}
+
+#[test]
 fn sweep_is_credited_to_its_node_also_without_a_starter_or_after_a_wrong_clock() {
     let mut site = SearchSite::new(ONE_RANGE, VERSION_15);
     let begun = site.mark_first(1, sweep(900, false));
