@@ -385,10 +385,12 @@ fn paced_search_covers_its_period_within_the_search_hours() {
 }
 
 #[test]
-fn crowded_paced_search_is_behind_only_in_networks_that_are_always_searched() {
+fn crowded_paced_search_is_behind_only_while_no_step_in_a_network_with_short_hours_is_under_way() {
     let short_hours = "{ prefix = '10.1.0.0/16', search_hours = '00:00-12:00' }";
-    // The ranges of a block that is always searched, and of one with short hours.
-    for (ranges, is_behind) in [([40, 0], true), ([0, 40], false), ([40, 40], false)] {
+    // The ranges of a block that is always searched, those of one with short hours, and whether the steps there end.
+    for (ranges, do_steps_end, is_behind) in
+        [([40, 0], false, true), ([0, 40], false, false), ([40, 40], false, false), ([40, 40], true, true)]
+    {
         let mut search = BlockSearch::new(OWNER);
         for minute in 0..240 {
             let now = NOW + minute * MINUTE;
@@ -398,8 +400,13 @@ fn crowded_paced_search_is_behind_only_in_networks_that_are_always_searched() {
                     search.set_row(&block_row(second, NOW, &vec![RangeProgress::FINISHED; count]));
                 }
             }
-            search.silent_steps();
+
+            search.run(0, |search| {
+                let mut ending = search.silent_steps();
+                ending.retain(|step| do_steps_end && step.order.range.octets()[1] == 1);
+                ending
+            });
         }
-        assert_eq!(search.is_behind(), is_behind, "{ranges:?}");
+        assert_eq!(search.is_behind(), is_behind, "{ranges:?} {do_steps_end}");
     }
 }
