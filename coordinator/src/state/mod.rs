@@ -499,7 +499,7 @@ fn dismiss_connect_prompt(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 #[cfg(test)]
 mod devices_tests;

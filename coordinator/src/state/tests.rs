@@ -30,16 +30,17 @@ mod takeovers;
 mod upkeep;
 mod versions;
 
-/// A one-node cluster with one granted unit, to which a test applies commands.
-pub(super) struct StateFixture {
-    pub(super) tables: MemoryTables,
+/// A one-node cluster with one granted unit, to which a test applies commands. The default one has empty tables.
+#[derive(Default)]
+pub(crate) struct StateFixture {
+    pub(crate) tables: MemoryTables,
     pub(super) index: u64,
     pub(super) claim: u64,
 }
 
 impl StateFixture {
     pub(super) fn new() -> Self {
-        let mut state = StateFixture { tables: MemoryTables::default(), index: 0, claim: 0 };
+        let mut state = StateFixture::default();
         let cluster_version = quire_proto::CLUSTER_VERSION;
         let first = Member { id: 1, name: "n1".into(), cluster_version, ..Member::default() };
 
@@ -66,7 +67,7 @@ impl StateFixture {
         state
     }
 
-    pub(super) fn edit_meta(&mut self, edit: impl FnOnce(&mut Meta)) {
+    pub(crate) fn edit_meta(&mut self, edit: impl FnOnce(&mut Meta)) {
         let mut meta = rows::meta(&self.tables).unwrap();
         edit(&mut meta);
         self.tables.change(|tables| rows::put_meta(tables, &meta));
@@ -76,7 +77,7 @@ impl StateFixture {
         self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), unit));
     }
 
-    pub(super) fn apply_at(&mut self, at_ms: u64, kind: Kind) -> Answer {
+    pub(crate) fn apply_at(&mut self, at_ms: u64, kind: Kind) -> Answer {
         self.apply_command(&Command { at_ms, kind: Some(kind), ..Command::default() })
     }
 

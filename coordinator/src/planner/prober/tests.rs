@@ -26,7 +26,7 @@ const SWITCHED_OFF: Paths = |_, _, _| None;
 const TWO_CLOSED: Paths = |node, range, _| (range >= 2 || node == 3).then_some(1);
 
 fn only_readers(site: &ProbedSite) -> Vec<(String, bool)> {
-    let readers = OnlyReaders::count(&site.tables, &site.settings).unwrap();
+    let readers = OnlyReaders::count(&site.state.tables, &site.settings).unwrap();
     readers.iter().map(|reader| (reader.to_string(), reader.is_working)).collect()
 }
 
@@ -102,12 +102,12 @@ fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_gets_answ
         assert_eq!(site.read_all(), 0, "the idle node gets no other range in their place");
         site.probe_and_plan();
     }
-    assert!(silent_segments(&site.tables, NodeId(1)).unwrap().contains("10.0.0.0/20"));
+    assert!(silent_segments(&site.state.tables, NodeId(1)).unwrap().contains("10.0.0.0/20"));
 
     site.paths = OPEN;
     site.next_day();
     assert!(site.owners().contains(&1), "{:?}", site.owners());
-    assert!(silent_segments(&site.tables, NodeId(1)).unwrap().is_empty());
+    assert!(silent_segments(&site.state.tables, NodeId(1)).unwrap().is_empty());
 }
 
 #[test]
@@ -215,23 +215,24 @@ fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
     site.run(2);
     assert_eq!(only_readers(&site), [("Only n3 reaches 8 printers".to_owned(), false)]);
 
-    let only = OnlyReaders::read(&site.tables, &site.settings).unwrap();
+    let only = OnlyReaders::read(&site.state.tables, &site.settings).unwrap();
     let closed = (0..2).flat_map(|range| (1..=HOSTS).map(move |host| address(range, host).to_string()));
-    assert!(only.printers_of(&site.tables, NodeId(3)).unwrap().into_iter().eq(closed));
+    assert!(only.printers_of(&site.state.tables, NodeId(3)).unwrap().into_iter().eq(closed));
 
     let mut alert = AlertChange { subject: "node/3".into(), raised: true, ..AlertChange::default() };
     let evaluator =
-        RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
+        RuleEvaluator::new(&[], &site.state.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
     evaluator.add_unread_printers(&mut alert).unwrap();
     assert!(alert.what.contains("Only n3 reaches 8 printers"), "{}", alert.what);
 
     // The alert is open, and gets another severity.
-    site.edit_meta(|meta| meta.alerts_open = 1);
+    site.state.edit_meta(|meta| meta.alerts_open = 1);
     let open = AlertRow { subject: alert.subject.clone(), open: true, ..AlertRow::default() };
-    site.tables
+    site.state
+        .tables
         .change(|tables| tables.put(Table::Alerts, &alert_keys::key(true, &open.subject, &open.rule), &open));
     let evaluator =
-        RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
+        RuleEvaluator::new(&[], &site.state.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
     evaluator.add_unread_printers(&mut alert).unwrap();
     assert_eq!(alert.what.matches("Only n3").count(), 1, "{}", alert.what);
 }
@@ -239,20 +240,20 @@ fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
 #[test]
 fn printers_that_only_a_drained_node_reaches_are_overdue_until_another_node_reaches_them() {
     let mut site = ProbedSite::settled(TWO_CLOSED);
-    let drained = Member { draining: true, ..rows::member(&site.tables, NodeId(3)).unwrap().unwrap() };
-    site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(3), &drained));
+    let drained = Member { draining: true, ..rows::member(&site.state.tables, NodeId(3)).unwrap().unwrap() };
+    site.state.put_member(&drained);
     site.run(2);
 
     let mut watch = WorkWatch::default();
     let mut overdue = |site: &ProbedSite| {
         let mut claim = Claim::default();
-        (0..2).for_each(|_| watch.scan(&site.tables, &site.settings, site.now).unwrap());
-        let members = rows::members(&site.tables).unwrap();
+        (0..2).for_each(|_| watch.scan(&site.state.tables, &site.settings, site.now).unwrap());
+        let members = rows::members(&site.state.tables).unwrap();
         watch.amend_claim(
             &mut claim,
             &NodeHealth::default(),
             &members,
-            &rows::meta(&site.tables).unwrap(),
+            &rows::meta(&site.state.tables).unwrap(),
             site.now,
         );
         claim.overdue
@@ -282,7 +283,7 @@ fn meters_that_only_a_drained_node_gets_are_not_lost_at_once() {
         node: 1,
         ..site.device(address(0, 1))
     };
-    site.tables.change(|tables| tables.put(Table::Devices, b"d", &device));
+    site.state.tables.change(|tables| tables.put(Table::Devices, b"d", &device));
     site.edit_unit(0, |unit| {
         for group in &mut unit.printers {
             group.nodes = (1..=3)
@@ -299,10 +300,10 @@ fn meters_that_only_a_drained_node_gets_are_not_lost_at_once() {
 
     let rules = rules_in_force(&site.settings);
     for (draining, opens) in [(false, true), (true, false)] {
-        let member = Member { draining, ..rows::member(&site.tables, NodeId(3)).unwrap().unwrap() };
-        site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(3), &member));
+        let member = Member { draining, ..rows::member(&site.state.tables, NodeId(3)).unwrap().unwrap() };
+        site.state.put_member(&member);
 
-        let results = RuleEvaluator::new(&rules, &site.tables).unwrap().evaluate("device/d").unwrap();
+        let results = RuleEvaluator::new(&rules, &site.state.tables).unwrap().evaluate("device/d").unwrap();
         let mut debouncer = AlertDebouncer::default();
         let mut changes = results.into_iter().filter_map(|result| debouncer.handle_result(result, site.now));
         assert_eq!(changes.any(|change| change.rule == "meters lost"), opens);
@@ -317,14 +318,14 @@ fn node_that_placements_leave_alone_is_the_only_reader_without_a_probe_but_a_sin
     assert_eq!(site.probed, []);
 
     site.edit_unit(0, |unit| unit.printers[0].hosts.truncate(1));
-    let only = OnlyReaders::read(&site.tables, &site.settings).unwrap();
+    let only = OnlyReaders::read(&site.state.tables, &site.settings).unwrap();
     assert_eq!(
-        only.printers_of(&site.tables, NodeId(1)).unwrap().len(),
+        only.printers_of(&site.state.tables, NodeId(1)).unwrap().len(),
         PRINTERS,
         "also those without a result"
     );
 
-    site.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
+    site.state.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
     assert_eq!(only_readers(&site), []);
 }
 
@@ -335,7 +336,7 @@ fn last_member_takes_back_the_printers_of_a_removed_reader_even_if_they_have_exp
     assert_eq!(site.readers(0), [1, 1, 1, 2]);
 
     site.edit_unit(1, |unit| unit.expired = unit.devices);
-    site.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
+    site.state.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
     site.set_dead(Some(2));
     assert_eq!([site.readers(0), site.readers(1)], [[1; 4]; 2]);
 }
@@ -345,7 +346,7 @@ fn unprobed_range_goes_to_its_last_reader_unless_its_printers_are_no_longer_read
     let mut site = ProbedSite::new(3, |node, _, _| (node == 3).then_some(1), "");
     for host in 1..=HOSTS {
         let device = DeviceRow { unasked: true, ..site.device(address(0, host)) };
-        site.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+        site.state.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
     }
     site.now.0 += crate::planner::REBALANCE_AFTER_MS;
     site.set_dead(None);

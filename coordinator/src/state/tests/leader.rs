@@ -11,21 +11,21 @@ use crate::planner::{self, NodeView, PlanChange, PlanView};
 use crate::settings::Settings;
 
 impl StateFixture {
-    pub(in crate::state) fn put_member(&mut self, member: &Member) {
+    pub(crate) fn put_member(&mut self, member: &Member) {
         self.tables.change(|tables| tables.put(Table::Members, &number_key(member.id), member));
     }
 
     /// Stores the nodes that the leader hears, without the other effects of a claim.
-    pub(in crate::state) fn set_heard(&mut self, alive: impl IntoIterator<Item = u64>) {
+    pub(crate) fn set_heard(&mut self, alive: impl IntoIterator<Item = u64>) {
         self.edit_meta(|meta| meta.heard = heard(alive));
     }
 
     /// Node 1 takes a new claim, as after a fail-over.
-    pub(in crate::state) fn take_claim(&mut self, at_ms: u64, alive: impl IntoIterator<Item = u64>) {
+    pub(crate) fn take_claim(&mut self, at_ms: u64, alive: impl IntoIterator<Item = u64>) {
         self.claim = self.apply_claim(at_ms, 0, alive);
     }
 
-    pub(in crate::state) fn renew_claim(&mut self, at_ms: u64, alive: impl IntoIterator<Item = u64>) {
+    pub(crate) fn renew_claim(&mut self, at_ms: u64, alive: impl IntoIterator<Item = u64>) {
         self.apply_claim(at_ms, self.claim, alive);
     }
 
@@ -38,7 +38,7 @@ impl StateFixture {
     }
 
     /// The planner's view, in which each member has long been alive or dead.
-    pub(in crate::state) fn plan_view(
+    pub(crate) fn plan_view(
         &self,
         settings: &Settings,
         now: u64,
@@ -49,18 +49,18 @@ impl StateFixture {
         PlanView::read(&self.tables, settings, nodes.collect(), Millis(now)).unwrap()
     }
 
-    pub(in crate::state) fn plan_command(&self, changes: &[PlanChange]) -> Kind {
+    pub(crate) fn plan_command(&self, changes: &[PlanChange]) -> Kind {
         Kind::Plan(planner::to_command(Epoch(self.claim), changes))
     }
 
     /// Commits a plan, even an empty one.
-    pub(in crate::state) fn plan(&mut self, settings: &Settings, now: u64, is_alive: impl Fn(u64) -> bool) {
+    pub(crate) fn plan(&mut self, settings: &Settings, now: u64, is_alive: impl Fn(u64) -> bool) {
         let changes = planner::plan(&self.plan_view(settings, now, is_alive));
         self.apply_ok_at(now, self.plan_command(&changes));
     }
 
     /// The changes that the rules in force give for these subjects.
-    pub(in crate::state) fn alert_changes(
+    pub(crate) fn alert_changes(
         &self,
         settings: &Arc<Settings>,
         subjects: impl IntoIterator<Item = String>,
@@ -74,16 +74,16 @@ impl StateFixture {
         results.filter_map(|result| debouncer.handle_result(result, Millis(now))).collect()
     }
 
-    pub(in crate::state) fn device_subjects(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn device_subjects(&self) -> impl Iterator<Item = String> {
         self.devices().into_iter().map(|row| format!("device/{}", row.id))
     }
 
-    pub(in crate::state) fn propose(&mut self, at_ms: u64, changes: Vec<AlertChange>) -> Answer {
+    pub(crate) fn propose(&mut self, at_ms: u64, changes: Vec<AlertChange>) -> Answer {
         let settings_index = rows::meta(&self.tables).unwrap().settings_index;
         self.apply_at(at_ms, Kind::Alert(Alert { claim: self.claim, settings_index, changes }))
     }
 
-    pub(in crate::state) fn alerts(&self) -> Vec<AlertRow> {
+    pub(crate) fn alerts(&self) -> Vec<AlertRow> {
         self.tables.all(Table::Alerts, &[]).unwrap()
     }
 }

@@ -16,7 +16,7 @@ fn site_with_unconfirmed_findings() -> ProbedSite {
 fn read_new_printers(site: &mut ProbedSite) {
     for host in 1..=HOSTS {
         let device = DeviceRow { faces: vec![format!("new{host}")], ..site.device(address(0, host)) };
-        site.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+        site.state.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
     }
 }
 

@@ -13,7 +13,8 @@ fn probed_site() -> ProbedSite {
 }
 
 fn next_round(prober: &mut ReachProber, site: &ProbedSite, max_probes: usize) -> ProbeRound {
-    let ProbedSite { tables, settings, now, .. } = site;
+    let ProbedSite { state, settings, now, .. } = site;
+    let tables = &state.tables;
     prober
         .next_round(&ProbeContext { tables, settings, me: ME, wall_now: *now, now: *now, max_probes })
         .unwrap()
@@ -57,7 +58,7 @@ fn single_or_drained_node_neither_probes_nor_reports() {
     for (nodes, draining, is_idle) in [(2, false, false), (1, false, true), (2, true, true)] {
         let mut site = ProbedSite::new(nodes, OPEN, "");
         let member = Member { id: ME.0, draining, ..Member::default() };
-        site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(ME.0), &member));
+        site.state.put_member(&member);
 
         assert_eq!(next_round(&mut ReachProber::default(), &site, 1).is_empty(), is_idle);
     }
@@ -67,7 +68,7 @@ fn single_or_drained_node_neither_probes_nor_reports() {
 fn excluded_printer_loses_its_results() {
     let mut site = probed_site();
     site.settings.discovery.exclude.push("10.0.0.1/32".parse().unwrap());
-    site.edit_meta(|meta| meta.settings_index += 1);
+    site.state.edit_meta(|meta| meta.settings_index += 1);
     site.probe_and_plan();
 
     assert_eq!(site.unit(0).printers[0].hosts[..], [2, 3, 4]);
@@ -104,7 +105,7 @@ fn printer_in_a_refused_part_of_an_ipv6_network_is_not_probed() {
     };
     let refused = SegmentRow { decision: segments::REFUSED.into(), ..SegmentRow::default() };
 
-    site.tables.change(|tables| {
+    site.state.tables.change(|tables| {
         tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         tables.put(Table::Segments, &rows::segment_key("hq", "fd00:0:0:1::/64"), &refused);
         for at in ["[fd00::5]:161", "[fd00:0:0:1::5]:161"] {

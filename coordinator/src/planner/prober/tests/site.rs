@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use quire_proto::id::{ANY_ZONE, Epoch};
+use quire_proto::id::ANY_ZONE;
+use quire_proto::store::Member;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Command, Heard, Member, Meta};
 
 use super::*;
-use crate::planner::{plan, to_command};
-use crate::state;
-use crate::store::tables::MemoryTables;
+use crate::planner::plan;
+use crate::state::tests::StateFixture;
 
 const CYCLE_MS: u64 = 600_000;
 const ROUNDS_PER_CYCLE: u64 = 4;
@@ -22,7 +21,7 @@ pub(super) type Paths = fn(u64, u8, u8) -> Option<u32>;
 
 /// A /20, whose first six ranges have four printers each.
 pub(super) struct ProbedSite {
-    pub(super) tables: MemoryTables,
+    pub(super) state: StateFixture,
     pub(super) settings: Settings,
     probers: BTreeMap<u64, ReachProber>,
     pub(super) now: Millis,
@@ -58,7 +57,7 @@ impl ProbedSite {
     pub(super) fn new(nodes: u64, paths: Paths, more_settings: &str) -> ProbedSite {
         let text = format!("metering.every = '10m'\ndiscovery.segments = ['10.0.0.0/20']\n{more_settings}");
         let mut site = ProbedSite {
-            tables: MemoryTables::default(),
+            state: StateFixture::default(),
             settings: Settings::parse(&text).unwrap(),
             probers: (1..=nodes).map(|node| (node, ReachProber::default())).collect(),
             now: Millis(1_000 * CYCLE_MS),
@@ -73,20 +72,14 @@ impl ProbedSite {
             probed: Vec::new(),
         };
 
-        site.edit_meta(|meta| meta.cluster_version = quire_proto::CLUSTER_VERSION);
+        site.state.edit_meta(|meta| meta.cluster_version = quire_proto::CLUSTER_VERSION);
         for id in 1..=nodes {
             let member = Member { id, name: format!("n{id}"), zone: "hq".into(), ..Member::default() };
-            site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
+            site.state.put_member(&member);
         }
         site.set_dead(None);
         (0..RANGES).for_each(|range| site.add_printers(range, 1..=HOSTS));
         site
-    }
-
-    pub(super) fn edit_meta(&mut self, edit: impl FnOnce(&mut Meta)) {
-        let mut meta = rows::meta(&self.tables).unwrap();
-        edit(&mut meta);
-        self.tables.change(|tables| rows::put_meta(tables, &meta));
     }
 
     pub(super) fn add_printers(&mut self, range: u8, hosts: RangeInclusive<u8>) {
@@ -100,14 +93,14 @@ impl ProbedSite {
                 ..DeviceRow::default()
             };
             let index_key = rows::address_index_key(ANY_ZONE, &row.address, &row.id);
-            self.tables.change(|tables| {
+            self.state.tables.change(|tables| {
                 tables.put_bytes(Table::Places, &index_key, row.id.clone().into());
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             });
         }
 
-        self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
-        self.edit_meta(|meta| meta.devices += hosts.len() as u64);
+        self.state.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
+        self.state.edit_meta(|meta| meta.devices += hosts.len() as u64);
     }
 
     /// Kills a node or starts it again, and commits one plan.
@@ -115,8 +108,7 @@ impl ProbedSite {
         self.dead = dead;
         self.probers.extend(dead.map(|node| (node, ReachProber::default())));
 
-        let heard = self.alive().into_iter().map(|node| Heard { node, ..Heard::default() }).collect();
-        self.edit_meta(|meta| meta.heard = heard);
+        self.state.set_heard(self.alive());
         self.plan();
     }
 
@@ -125,18 +117,18 @@ impl ProbedSite {
     }
 
     pub(super) fn unit(&self, range: u8) -> UnitRow {
-        self.tables.row(Table::Units, format!("any:10.0.{range}.0/24").as_bytes()).unwrap().unwrap()
+        self.state.tables.row(Table::Units, format!("any:10.0.{range}.0/24").as_bytes()).unwrap().unwrap()
     }
 
     /// Changes a row without telling the probers.
     pub(super) fn edit_unit(&mut self, range: u8, edit: impl FnOnce(&mut UnitRow)) {
         let mut unit = self.unit(range);
         edit(&mut unit);
-        self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
+        self.state.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
     }
 
     pub(super) fn device(&self, at: SocketAddr) -> DeviceRow {
-        self.tables.row(Table::Devices, at.to_string().as_bytes()).unwrap().unwrap()
+        self.state.tables.row(Table::Devices, at.to_string().as_bytes()).unwrap().unwrap()
     }
 
     /// The owners of the ranges with printers.
@@ -156,11 +148,10 @@ impl ProbedSite {
     }
 
     fn apply(&mut self, kind: Kind) {
-        let before = rows::units(&self.tables).unwrap();
-        let command = Command { at_ms: self.now.0, kind: Some(kind), ..Command::default() };
-        self.tables.change(|tables| state::apply(tables, self.now.0, &command)).unwrap();
+        let before = rows::units(&self.state.tables).unwrap();
+        self.state.apply_at(self.now.0, kind);
 
-        for unit in rows::units(&self.tables).unwrap().iter().filter(|unit| !before.contains(unit)) {
+        for unit in rows::units(&self.state.tables).unwrap().iter().filter(|unit| !before.contains(unit)) {
             for (node, prober) in &mut self.probers {
                 prober.handle_unit(unit, NodeId(*node), self.now);
             }
@@ -168,16 +159,14 @@ impl ProbedSite {
     }
 
     pub(super) fn view(&self, dead: Option<u64>) -> PlanView {
-        let members = rows::members(&self.tables).unwrap();
-        let nodes = members.iter().map(|member| NodeView::of(member, dead != Some(member.id), Millis(0)));
-        PlanView::read(&self.tables, &self.settings, nodes.collect(), self.now).unwrap()
+        self.state.plan_view(&self.settings, self.now.0, |node| dead != Some(node))
     }
 
     fn plan(&mut self) {
         let changes = plan(&self.view(self.dead));
         if !changes.is_empty() {
             self.grants += changes.len();
-            self.apply(Kind::Plan(to_command(Epoch(0), &changes)));
+            self.apply(self.state.plan_command(&changes));
             assert_eq!(plan(&self.view(self.dead)), [], "one plan is enough");
         }
     }
@@ -204,7 +193,7 @@ impl ProbedSite {
             DeviceRow { misses: row.misses + 1, ..row }
         };
 
-        self.tables.change(|tables| tables.put(Table::Devices, row.id.as_bytes(), &row));
+        self.state.tables.change(|tables| tables.put(Table::Devices, row.id.as_bytes(), &row));
         for prober in self.probers.values_mut() {
             prober.handle_device(&row, &self.settings.discovery, self.now);
         }
@@ -214,7 +203,7 @@ impl ProbedSite {
         let me = NodeId(node);
         let now = self.now;
         let context = ProbeContext {
-            tables: &self.tables,
+            tables: &self.state.tables,
             settings: &self.settings,
             me,
             wall_now: now,
