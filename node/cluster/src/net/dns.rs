@@ -243,7 +243,7 @@ fn save() {
         let mut out = quire_platform::files::create_private(&temp_path)?;
         out.write_all(&serde_json::to_vec(&known)?)?;
         out.sync_all()?;
-        fs::rename(&temp_path, path)
+        quire_platform::files::rename(&temp_path, path)
     };
     if let Err(error) = write() {
         tracing::debug!(%error, "the DNS cache cannot be saved");

@@ -218,7 +218,7 @@ impl DataDir {
         files::create_private_dir_all(aside)?;
 
         for name in NODE_FILES.into_iter().filter(|name| self.path.join(name).exists()) {
-            fs::rename(self.path.join(name), aside.join(name))?;
+            files::rename(&self.path.join(name), &aside.join(name))?;
         }
         files::sync_dir(aside)
     }
