@@ -78,6 +78,8 @@ cp "$root/deploy/windows/quire.wxs" "$work"
 statements | while read -r statement; do
     msibuild "$work/$msi" -q "$statement" || fail "tables.sql: $statement"
 done
+# wixl does not read the programs' version resources.
+msibuild "$work/$msi" -q "UPDATE \`File\` SET \`Version\` = '$product_version.0', \`Language\` = '1033' WHERE \`File\` <> 'LICENSES.txt'"
 sign "$work/$msi"
 
 mkdir -p "$out"

@@ -23,7 +23,7 @@ pub mod conn_limit;
 mod supervisor;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -54,6 +54,21 @@ pub struct IcmpMessage {
     /// The host or router that reports it.
     pub sender: Option<IpAddr>,
 }
+
+/// What came back for an echo request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PingReply {
+    /// An echo reply from this address.
+    Echo(Ipv4Addr),
+    /// An ICMP error; the peer's port is 0. Only a system without [`udp::REPORTS_ICMP_ERRORS`] passes it on.
+    Error(IcmpMessage),
+}
+
+/// An echo request (RFC 792). A ping socket and Windows replace the checksum and the identifier; a raw socket sends these.
+/// The data tells the reader of a packet capture who sent it.
+pub const ECHO_REQUEST: &[u8] = b"\x08\0\x86\xa1Qu\0\x01Quire";
+/// The length of an ICMP header, which the data follows.
+const ICMP_HEADER_BYTES: usize = 8;
 
 /// The maximum number of datagrams that one call of [`udp::receive`] delivers.
 pub const RECEIVE_BATCH: usize = 16;
@@ -144,12 +159,26 @@ pub enum Diagnosis {
 }
 
 /// A print queue on a USB or parallel port.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpoolerQueue {
+    /// Windows names a new queue after the printer's make and model, but users rename it.
+    pub name: String,
     /// Such as `USB001`.
     pub port: String,
     /// The driver's name, which usually begins with the printer's make and model.
     pub driver: String,
+    /// The device that is plugged into the port, if Windows names it.
+    pub usb: Option<SpoolerUsbDevice>,
+}
+
+/// The USB device behind a port of the spooler.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpoolerUsbDevice {
+    /// Such as `USB\VID_03F0&PID_3817\00CNCJP12345`. The last part is the device's serial number, or else a text with `&`
+    /// that Windows has made up.
+    pub instance_id: String,
+    /// The product's name in its USB strings.
+    pub product: Option<String>,
 }
 
 /// Facts about the machine and this process, for support bundles. A field is empty if the system does not report it.

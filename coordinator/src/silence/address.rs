@@ -111,7 +111,7 @@ impl SilenceCause {
             Self::RangeDropped => {
                 "Nothing comes back from its whole range: a firewall probably drops the requests."
             }
-            Self::Unknown => "Nothing answered, and a node on Windows cannot tell why.",
+            Self::Unknown => "Nothing answered, and a node on Windows cannot tell why without ping.",
             Self::NotSent => "No node can send to it.",
         }
     }

@@ -20,16 +20,18 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use ipnet::IpNet;
+use quire_platform::ping::Pinger;
+use quire_platform::{ECHO_REQUEST, PingReply};
 use tokio::sync::{mpsc, oneshot};
 
 use self::check_sockets::CheckSockets;
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
-use crate::ping::{ECHO_REQUEST, PingSocket};
+use crate::icmp_history::IcmpHistory;
 use crate::rate::networks::{LimitTable, NetworkLimit};
 use crate::rate::path_stats::PathStats;
 use crate::send_thread::SendThread;
-use crate::socket::{SendBatch, Sockets, UnsentPacket};
+use crate::socket::{SendBatch, Sockets, TTL, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
     AnyRequest, Credential, KnownAgent, LearnedLimit, LinkSharing, PacketKind, PacketsByKind, RetryPolicy,
@@ -271,13 +273,8 @@ impl Snmp {
         self.inner.counters.learned_limit()
     }
 
-    /// Adds to an address's evidence what routers have said about its range.
-    pub(crate) fn add_icmp_history(
-        &self,
-        ip: std::net::IpAddr,
-        evidence: &mut quire_proto::cluster::AddressEvidence,
-    ) {
-        self.inner.counters.icmp_history.lock().complete(ip, evidence, std::time::Instant::now());
+    pub(crate) fn icmp_history(&self) -> parking_lot::MutexGuard<'_, IcmpHistory> {
+        self.inner.counters.icmp_history.lock()
     }
 
     /// Continues with the limit of an earlier engine.
@@ -478,7 +475,7 @@ struct Driver {
     counters: Arc<SharedStats>,
     sockets: Sockets,
     /// Opened for the first sweep in steps at which the system allows it.
-    ping: Option<PingSocket>,
+    ping: Option<Pinger>,
     checks: CheckSockets,
     callers: Callers,
     /// Packets that the core has produced and the kernel has not accepted yet.
@@ -603,7 +600,7 @@ impl Driver {
 
     fn handle_command(&mut self, command: Command) {
         if matches!(&command, Command::Sweep(sweep) if sweep.may_ping()) && self.ping.is_none() {
-            self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
+            self.ping = Pinger::open(TTL, self.core.options.receive_buffer).ok();
             self.core.can_ping = self.ping.is_some();
         }
 
@@ -624,8 +621,14 @@ impl Driver {
         let core = &mut self.core;
         self.checks.receive(core, now);
         // An echo reply counts only while its step runs, and the errors and datagrams may end that.
-        let replies_drained =
-            self.ping.as_ref().is_none_or(|ping| ping.receive(|from| core.handle_echo_reply(from)));
+        let on_ping_reply = |reply| {
+            // An error may concern only ping, so it must not end the search of a range.
+            if let PingReply::Echo(from) = reply {
+                core.counters.icmp_history.lock().record_ping_passed(from.into());
+                core.handle_echo_reply(from);
+            }
+        };
+        let replies_drained = self.ping.as_ref().is_none_or(|ping| ping.receive(on_ping_reply));
         let errors_drained =
             self.sockets.receive_errors(|icmp| core.handle_icmp(icmp.peer, icmp.error, icmp.sender, now));
         let datagrams_drained = self
@@ -684,7 +687,7 @@ impl Driver {
 }
 
 /// Sends the echo requests that are due.
-fn send_pings(core: &mut EngineCore, socket: Option<&PingSocket>, now: Instant) {
+fn send_pings(core: &mut EngineCore, socket: Option<&Pinger>, now: Instant) {
     let Some(socket) = socket else { return };
     while let Some(to) = core.poll_ping(now) {
         if socket.send(to).is_err() {

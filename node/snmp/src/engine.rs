@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use quire_platform::ECHO_REQUEST;
 pub(crate) use quire_platform::IcmpError;
 
 use self::bursts::CommunityResponse;
@@ -31,7 +32,6 @@ use crate::exchange::contexts::ContextCache;
 use crate::guard::{CanaryKind, SearchGuard};
 use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
 use crate::peers::{EngineCache, RefusedCommunities, RttCache};
-use crate::ping::ECHO_REQUEST;
 use crate::rate::aimd::CongestionSignal;
 use crate::rate::networks::LimitedNetworks;
 use crate::rate::pacing::{PacketLimiter, SplitMix64};

@@ -12,7 +12,7 @@ use quire_proto::cluster::{AddressEvidence, EarlierRefusal};
 use crate::bounded_map::BoundedMap;
 use crate::guard::range_of;
 
-/// Each map keeps at least half of this many ranges. Together they take at most about 3 MB.
+/// Each map keeps at least half of this many ranges. Together they take at most about 4 MB.
 const MAX_RANGES: usize = 1 << 14;
 /// A router that reports absent hosts more often than this is probably at its limit.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,6 +34,8 @@ pub(crate) struct IcmpHistory {
     /// When each router's reports would have ended at the pace of [`BUSY_INTERVAL`].
     paced_until: BoundedMap<IpAddr, Option<Instant>, MAX_RANGES>,
     refusals: BoundedMap<IpNet, Option<ReadRefusal>, MAX_RANGES>,
+    /// The ranges that a ping has reached.
+    passing_ping: BoundedMap<IpNet, (), MAX_RANGES>,
 }
 
 impl IcmpHistory {
@@ -51,6 +53,14 @@ impl IcmpHistory {
 
     pub(crate) fn record_refusal(&mut self, refusal: ReadRefusal) {
         *self.refusals.get_or_default(range_of(refusal.peer)) = Some(refusal);
+    }
+
+    pub(crate) fn record_ping_passed(&mut self, ip: IpAddr) {
+        self.passing_ping.get_or_default(range_of(ip));
+    }
+
+    pub(crate) fn has_ping_passed(&mut self, ip: IpAddr) -> bool {
+        self.passing_ping.get(range_of(ip)).is_some()
     }
 
     /// Adds what is known about an address's range to its evidence.

@@ -12,7 +12,7 @@
 //!
 //! # Structure
 //!
-//! `engine` is a sans-IO state machine, `socket`, `ping` and `send_thread` do the network I/O, and `driver` is the
+//! `engine` is a sans-IO state machine, `socket` and `send_thread` do the network I/O, and `driver` is the
 //! tokio task that connects them. All other modules take time and datagrams as arguments, so a test can
 //! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
 //! limit (`SnmpOptions::rate`) covers all traffic of the engine together, and `guard` keeps a search within
@@ -55,7 +55,6 @@ mod icmp_history;
 mod in_flight;
 mod packet_kind;
 mod peers;
-mod ping;
 mod rate;
 mod send_thread;
 mod socket;

@@ -11,12 +11,12 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 /// Packets that are sent together, and ICMP errors that one socket may deliver before the other has its turn.
-pub(crate) const BATCH: usize = 64;
+const BATCH: usize = 64;
 /// How often one packet is retried while the kernel returns ICMP errors that earlier packets caused.
 const SEND_TRIES: usize = 8;
 /// The send buffer to request from the kernel, in bytes. A small packet takes about 1 KB until its interface has sent
 /// it.
-pub(crate) const SEND_BUFFER: usize = 4 << 20;
+const SEND_BUFFER: usize = 4 << 20;
 /// The TTL of all packets. No path within a site is longer, and a routing loop carries each packet this often.
 pub(crate) const TTL: u32 = 32;
 

@@ -116,7 +116,7 @@ pub(super) fn prefixes_of(target: &ScanTarget) -> Vec<Ipv4Net> {
 
 /// Whether the system lets this process send echo requests.
 pub(super) fn may_ping() -> bool {
-    quire_platform::ping::open().is_ok()
+    quire_platform::ping::check_allowed().is_ok()
 }
 
 /// The steps of one search.

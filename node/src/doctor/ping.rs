@@ -16,7 +16,7 @@ pub(crate) const NO_PING_CAPABILITY: &str = "no-ping";
 const CHECK: &str = "ping";
 
 pub(super) fn check(discovery: &DiscoverySettings) -> Option<DoctorFinding> {
-    evaluate(discovery, || quire_platform::ping::open().map(drop))
+    evaluate(discovery, quire_platform::ping::check_allowed)
 }
 
 fn evaluate(discovery: &DiscoverySettings, open: impl FnOnce() -> io::Result<()>) -> Option<DoctorFinding> {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -24,6 +25,9 @@ pub use std::alloc::System as Heap;
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
 static HEAP_OPTIONS: &u8 = &c"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
+
+/// The longest time by which a timer of an idle machine is late.
+pub const TIMER_TICK: Duration = Duration::from_millis(1);
 
 /// Does nothing, because Linux timers are already accurate to a millisecond.
 pub fn use_fine_timers() {}

@@ -3,21 +3,25 @@
 //! A private file, directory or pipe is accessible to the system, administrators and the service, so an administrator
 //! can restore a backup into the service's directory. It is also accessible to this process's user, unless the process
 //! is elevated: that user's ordinary processes must not get what only an administrator may have.
+//!
+//! The service shares its account with other services. Only its own SID, a group in its token, gets access and owns files.
 
 use std::ffi::c_void;
-use std::os::windows::io::AsRawHandle as _;
+use std::os::windows::io::{AsRawHandle as _, OwnedHandle};
 use std::path::Path;
 use std::{io, ptr};
 
 use windows_sys::Win32::Foundation::LocalFree;
 use windows_sys::Win32::Security::Authorization::{
-    ConvertSidToStringSidW, ConvertStringSecurityDescriptorToSecurityDescriptorW, GetNamedSecurityInfoW,
-    SDDL_REVISION_1, SE_FILE_OBJECT, SetNamedSecurityInfoW,
+    ConvertSidToStringSidW, ConvertStringSecurityDescriptorToSecurityDescriptorW, ConvertStringSidToSidW,
+    GetNamedSecurityInfoW, SDDL_REVISION_1, SE_FILE_OBJECT, SetNamedSecurityInfoW,
 };
 use windows_sys::Win32::Security::{
-    ACCESS_ALLOWED_ACE, ACE_HEADER, ACL, DACL_SECURITY_INFORMATION, GetAce, GetSecurityDescriptorDacl,
-    GetTokenInformation, OWNER_SECURITY_INFORMATION, PROTECTED_DACL_SECURITY_INFORMATION, PSID,
-    SECURITY_ATTRIBUTES, TOKEN_INFORMATION_CLASS, TOKEN_QUERY, TokenElevation, TokenUser,
+    ACCESS_ALLOWED_ACE, ACE_HEADER, ACL, CheckTokenMembership, DACL_SECURITY_INFORMATION, GetAce,
+    GetSecurityDescriptorDacl, GetTokenInformation, OWNER_SECURITY_INFORMATION,
+    PROTECTED_DACL_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES, SetTokenInformation, TOKEN_ACCESS_MASK,
+    TOKEN_ADJUST_DEFAULT, TOKEN_INFORMATION_CLASS, TOKEN_OWNER, TOKEN_QUERY, TokenElevation, TokenOwner,
+    TokenUser,
 };
 use windows_sys::Win32::System::SystemServices::ACCESS_ALLOWED_ACE_TYPE;
 use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
@@ -188,7 +192,7 @@ unsafe fn allowed_sids(list: *mut ACL) -> io::Result<Vec<String>> {
 /// Whether this account may have access to a private file.
 pub(super) fn is_trusted(sid: &str) -> bool {
     [SYSTEM_SID, ADMINISTRATORS_SID, SERVICE_SID].contains(&sid)
-        || current_user().is_ok_and(|user| user == sid)
+        || !is_service() && current_user().is_ok_and(|user| user == sid)
 }
 
 /// # Safety
@@ -202,15 +206,22 @@ unsafe fn sid_text(sid: PSID) -> io::Result<String> {
     }
 }
 
+fn open_token(access: TOKEN_ACCESS_MASK) -> io::Result<OwnedHandle> {
+    let mut token = ptr::null_mut();
+    // SAFETY: on success, the call stores a new handle in `token`.
+    unsafe {
+        check(OpenProcessToken(GetCurrentProcess(), access, &raw mut token))?;
+        ffi::own(token)
+    }
+}
+
 /// Reads a part of this process's token into `buffer`.
 fn read_token<T>(class: TOKEN_INFORMATION_CLASS, buffer: &mut T) -> io::Result<()> {
-    let mut token = ptr::null_mut();
+    let token = open_token(TOKEN_QUERY)?;
     let mut written = 0;
 
     // SAFETY: the size passed is the buffer's, and the callers' types are plain numbers and pointers.
     unsafe {
-        check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token))?;
-        let token = ffi::own(token)?;
         let buffer = ptr::from_mut(buffer).cast();
         check(GetTokenInformation(token.as_raw_handle(), class, buffer, size_u32::<T>(), &raw mut written))
     }
@@ -226,8 +237,39 @@ fn current_user() -> io::Result<String> {
     unsafe { sid_text(buffer[0]) }
 }
 
+fn service_sid() -> io::Result<LocalMemory> {
+    let text = wide(SERVICE_SID);
+    let mut sid = LocalMemory(ptr::null_mut());
+    // SAFETY: `text` is a terminated string.
+    check(unsafe { ConvertStringSidToSidW(text.as_ptr(), &raw mut sid.0) })?;
+    Ok(sid)
+}
+
+/// Whether this process is the service or was started by it, under any account.
 pub(super) fn is_service() -> bool {
-    current_user().is_ok_and(|user| user == SERVICE_SID)
+    let Ok(sid) = service_sid() else { return false };
+    let mut is_member = 0;
+    // SAFETY: the SID outlives the call. Without a token, the call takes this thread's.
+    let checked = check(unsafe { CheckTokenMembership(ptr::null_mut(), sid.0, &raw mut is_member) });
+    checked.is_ok() && is_member != 0
+}
+
+/// Makes the service's SID the owner of all that this process creates. An owner may change the access list, and the
+/// account's other services must not.
+pub(super) fn create_as_service() -> io::Result<()> {
+    let sid = service_sid()?;
+    let owner = TOKEN_OWNER { Owner: sid.0 };
+    let token = open_token(TOKEN_ADJUST_DEFAULT)?;
+
+    // SAFETY: the size passed is that of `owner`, whose SID outlives the call.
+    check(unsafe {
+        SetTokenInformation(
+            token.as_raw_handle(),
+            TokenOwner,
+            (&raw const owner).cast(),
+            size_u32::<TOKEN_OWNER>(),
+        )
+    })
 }
 
 /// Whether this process has an administrator's rights. The service has none, though its token may count as elevated.

@@ -29,9 +29,8 @@ pub const NO_BROWSER: &str = "neither Edge nor Chrome is installed, or this proc
      browser";
 /// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str = "start the Network Store Interface service: `sc.exe start nsi`";
-/// What helps in place of ping.
-pub const ALLOW_PING: &str =
-    "Quire sends none on Windows; name the networks in use, or follow the routers with `hops`";
+/// The fix if this process cannot ping.
+pub const ALLOW_PING: &str = "let the security software on this machine allow ICMP for quire.exe";
 
 /// How to allow socket buffers of `bytes`.
 #[must_use]

@@ -91,7 +91,7 @@ pub fn open_files(_needed: u64) -> Diagnosis {
 #[must_use]
 pub fn user() -> Diagnosis {
     if access::is_service() {
-        return Diagnosis::Ok(r"NT SERVICE\Quire".to_owned());
+        return Diagnosis::Ok("the service Quire".to_owned());
     }
     if access::is_elevated() {
         let fix = "run it as the service that the installer registers";

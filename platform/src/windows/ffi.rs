@@ -9,7 +9,9 @@ use std::{io, ptr};
 use windows_sys::Win32::Foundation::{HANDLE, INVALID_HANDLE_VALUE};
 use windows_sys::Win32::System::Com::CoTaskMemFree;
 use windows_sys::Win32::System::ProcessStatus::{K32GetProcessMemoryInfo, PROCESS_MEMORY_COUNTERS};
-use windows_sys::Win32::System::Registry::{HKEY_LOCAL_MACHINE, RRF_RT_REG_SZ, RegGetValueW};
+use windows_sys::Win32::System::Registry::{
+    HKEY, HKEY_LOCAL_MACHINE, REG_SZ, RRF_RT_REG_SZ, RegGetValueW, RegSetKeyValueW,
+};
 use windows_sys::Win32::UI::Shell::SHGetKnownFolderPath;
 use windows_sys::core::{BOOL, GUID};
 
@@ -98,6 +100,13 @@ pub(super) fn known_folder(id: &GUID) -> io::Result<PathBuf> {
 
 /// A string value below `HKEY_LOCAL_MACHINE`, with its environment variables expanded.
 pub(super) fn registry_text(key: &str, value: &str) -> Option<String> {
+    // SAFETY: this key is always open.
+    unsafe { registry_text_below(HKEY_LOCAL_MACHINE, key, value) }
+}
+
+/// # Safety
+/// `root` is an open key.
+pub(super) unsafe fn registry_text_below(root: HKEY, key: &str, value: &str) -> Option<String> {
     let key = wide(key);
     let value = wide(value);
     let mut buffer = [0_u16; 1024];
@@ -107,7 +116,7 @@ pub(super) fn registry_text(key: &str, value: &str) -> Option<String> {
     let code = unsafe {
         let no_type = ptr::null_mut();
         RegGetValueW(
-            HKEY_LOCAL_MACHINE,
+            root,
             key.as_ptr(),
             value.as_ptr(),
             RRF_RT_REG_SZ,
@@ -117,6 +126,19 @@ pub(super) fn registry_text(key: &str, value: &str) -> Option<String> {
         )
     };
     check_code(code).ok().map(|()| text_in(&buffer))
+}
+
+/// Sets a string value below `HKEY_LOCAL_MACHINE`.
+pub(super) fn set_registry_text(key: &str, value: &str, text: &str) -> io::Result<()> {
+    let key = wide(key);
+    let value = wide(value);
+    let text = wide(text);
+    let bytes = size_of_val(text.as_slice()) as u32;
+
+    // SAFETY: the strings outlive the call, and the size passed is the text's.
+    check_code(unsafe {
+        RegSetKeyValueW(HKEY_LOCAL_MACHINE, key.as_ptr(), value.as_ptr(), REG_SZ, text.as_ptr().cast(), bytes)
+    })
 }
 
 /// 128 random bits, for a name that cannot be guessed.

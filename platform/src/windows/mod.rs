@@ -7,6 +7,7 @@ mod firewall;
 mod scm;
 mod service;
 mod spooler;
+mod usb_ports;
 
 pub mod advice;
 pub mod browser;

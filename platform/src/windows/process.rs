@@ -3,11 +3,18 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
 use tokio::sync::watch;
 use windows_sys::Win32::Media::timeBeginPeriod;
+use windows_sys::Win32::System::Threading::{
+    GetCurrentProcess, PROCESS_POWER_THROTTLING_CURRENT_VERSION,
+    PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION, PROCESS_POWER_THROTTLING_STATE, ProcessPowerThrottling,
+    SetProcessInformation,
+};
 
+use super::ffi::size_u32;
 use super::service::WindowsService;
 use crate::{ServiceManager, StopSignal};
 
@@ -17,10 +24,28 @@ pub use std::alloc::System as Heap;
 /// Whether the service manager has asked this process to stop.
 pub(super) static SERVICE_STOP: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
 
-/// Makes timers accurate to a millisecond. With the usual 15.6 ms, a sweep would send at a fraction of its rate.
+/// The longest time by which a timer of an idle machine is late. Windows may ignore [`use_fine_timers`].
+pub const TIMER_TICK: Duration = Duration::from_micros(15_625);
+
+/// Asks for timers that are accurate to a millisecond, so that packets leave evenly.
 pub fn use_fine_timers() {
-    // SAFETY: the call has no precondition, and its effect ends with the process.
-    unsafe { timeBeginPeriod(1) };
+    // Windows 11 otherwise ignores the request of a process without a visible window. Older systems refuse this call.
+    let never_ignore = PROCESS_POWER_THROTTLING_STATE {
+        Version: PROCESS_POWER_THROTTLING_CURRENT_VERSION,
+        ControlMask: PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION,
+        StateMask: 0,
+    };
+
+    // SAFETY: the size passed is that of the structure. Both effects end with the process.
+    unsafe {
+        SetProcessInformation(
+            GetCurrentProcess(),
+            ProcessPowerThrottling,
+            (&raw const never_ignore).cast(),
+            size_u32::<PROCESS_POWER_THROTTLING_STATE>(),
+        );
+        timeBeginPeriod(1);
+    }
 }
 
 /// Receives Ctrl-C, Ctrl-Break, the closing of the terminal, and the service manager's request to stop.

@@ -1,7 +1,7 @@
 //! Calls to the service control manager, for the node's service and the updater's.
 
-use std::io;
 use std::time::Duration;
+use std::{io, ptr};
 
 use windows_service::service::{
     Service, ServiceAccess, ServiceAction, ServiceActionType, ServiceControlAccept, ServiceErrorControl,
@@ -14,7 +14,9 @@ use windows_sys::Win32::Foundation::{
     ERROR_INVALID_LEVEL, ERROR_SERVICE_ALREADY_RUNNING, ERROR_SERVICE_DOES_NOT_EXIST,
 };
 use windows_sys::Win32::System::Services::{
-    ChangeServiceConfig2W, SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, SERVICE_REQUIRED_PRIVILEGES_INFOW,
+    ChangeServiceConfig2W, SERVICE_CONFIG, SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO,
+    SERVICE_CONFIG_SERVICE_SID_INFO, SERVICE_REQUIRED_PRIVILEGES_INFOW, SERVICE_SID_INFO,
+    SERVICE_SID_TYPE_UNRESTRICTED,
 };
 
 use super::ffi::{self, check, wide};
@@ -92,27 +94,41 @@ pub(super) fn unregister_updater() -> io::Result<()> {
     ignore(ERROR_SERVICE_DOES_NOT_EXIST, deleted)
 }
 
-/// Limits a service's privileges, gives it time to stop at a shutdown, and sets its recovery actions unless it has some.
+/// Gives a service its SID, limits its privileges, gives it time to stop at a shutdown, and sets its recovery actions
+/// unless it has some.
 pub(super) fn configure(name: &str) -> io::Result<()> {
     let service =
         open(name, ServiceAccess::QUERY_CONFIG | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START)?;
 
+    add_service_sid(&service)?;
     limit_privileges(&service)?;
     service.set_preshutdown_timeout(STOP_TIMEOUT).map_err(io_error)?;
     set_default_recovery(&service)
 }
 
+/// Makes Windows add the service's SID to its token under any account. The access lists name only that SID.
+fn add_service_sid(service: &Service) -> io::Result<()> {
+    let sid = SERVICE_SID_INFO { dwServiceSidType: SERVICE_SID_TYPE_UNRESTRICTED };
+    // SAFETY: the setting has this type.
+    unsafe { change_setting(service, SERVICE_CONFIG_SERVICE_SID_INFO, &sid) }
+}
+
 fn limit_privileges(service: &Service) -> io::Result<()> {
     let mut names = wide(PRIVILEGES);
     let privileges = SERVICE_REQUIRED_PRIVILEGES_INFOW { pmszRequiredPrivileges: names.as_mut_ptr() };
-    // SAFETY: the handle is open, and the list ends with two zeros and outlives the call.
-    let limited = check(unsafe {
-        let privileges = (&raw const privileges).cast();
-        ChangeServiceConfig2W(service.raw_handle(), SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, privileges)
-    });
+    // SAFETY: the setting has this type, and the list ends with two zeros and outlives the call.
+    unsafe { change_setting(service, SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, &privileges) }
+}
+
+/// # Safety
+/// `T` is the type of `setting`, and the pointers in `value` are valid.
+unsafe fn change_setting<T>(service: &Service, setting: SERVICE_CONFIG, value: &T) -> io::Result<()> {
+    // SAFETY: the handle is open, and the caller guarantees the value.
+    let changed =
+        check(unsafe { ChangeServiceConfig2W(service.raw_handle(), setting, ptr::from_ref(value).cast()) });
 
     // Wine lacks some settings.
-    ignore(ERROR_INVALID_LEVEL, limited)
+    ignore(ERROR_INVALID_LEVEL, changed)
 }
 
 /// Makes Windows restart the service after a failure, unless it already has recovery actions.

@@ -156,6 +156,11 @@ pub(super) fn log_event(level: REPORT_EVENT_TYPE, text: &str) {
 
 /// Runs the node, and reports its state to the service control manager.
 fn supervise() -> io::Result<()> {
+    // Wine gives a service no SID.
+    if access::is_service() {
+        access::create_as_service()?;
+    }
+
     let node = NODE.get().cloned().ok_or(io::ErrorKind::NotFound)?;
     let awake_node = move || {
         // Windows cancels all power requests when a user puts the machine to sleep, so each start makes a new one.

@@ -8,7 +8,7 @@ use windows_sys::Win32::Graphics::Printing::{
     PRINTER_INFO_2W, PRINTER_STATUS_OFFLINE,
 };
 
-use super::ffi;
+use super::{ffi, usb_ports};
 use crate::SpoolerQueue;
 
 /// The first call only returns the size, and a queue may be added before the second.
@@ -16,6 +16,8 @@ const MAX_TRIES: usize = 4;
 
 /// The queues whose printers are attached and online. The spooler sets a queue offline when its printer is unplugged.
 pub(super) fn attached_queues() -> io::Result<Vec<SpoolerQueue>> {
+    // Without the device tree, the queues still show which printers there are.
+    let usb_devices = usb_ports::devices_by_port().unwrap_or_default();
     let mut bytes = 0_u32;
     let mut count = 0;
 
@@ -37,7 +39,9 @@ pub(super) fn attached_queues() -> io::Result<Vec<SpoolerQueue>> {
             unsafe { std::slice::from_raw_parts(buffer.as_ptr().cast::<PRINTER_INFO_2W>(), count as usize) };
         let queues = entries.iter().filter(|entry| is_online_printer(entry)).map(|entry| {
             // SAFETY: the strings are null, or follow the entries in the buffer.
-            unsafe { SpoolerQueue { port: ffi::text(entry.pPortName), driver: ffi::text(entry.pDriverName) } }
+            let [name, port, driver] = [entry.pPrinterName, entry.pPortName, entry.pDriverName]
+                .map(|text| unsafe { ffi::text(text) });
+            SpoolerQueue { usb: usb_devices.get(&port).cloned(), name, port, driver }
         });
         return Ok(queues.filter(is_attached).collect());
     }

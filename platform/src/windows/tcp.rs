@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use windows_sys::Win32::Networking::WinSock::{SIO_TCP_INITIAL_RTO, TCP_INITIAL_RTO_PARAMETERS};
+use windows_sys::Win32::Networking::WinSock::{
+    IP_USER_MTU, IPPROTO_IP, IPPROTO_IPV6, IPV6_USER_MTU, SIO_TCP_INITIAL_RTO, TCP_INITIAL_RTO_PARAMETERS,
+};
 
 /// Windows retransmits a SYN even after a reset, half a second apart. Its default of four retransmissions outlasts the
 /// callers' timeouts.
@@ -16,9 +18,19 @@ fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-/// Connects to `address`. A closed port is reported within about a second. Windows has no option for the segment size.
-pub async fn connect(address: SocketAddr, _max_segment: Option<u32>) -> io::Result<TcpStream> {
+/// Windows limits the packet, and only since Windows 10 version 2004. Older ones send segments of the usual size.
+fn limit_segment(socket: &TcpSocket, is_ipv6: bool, bytes: u32) {
+    let (level, option, header_bytes) =
+        if is_ipv6 { (IPPROTO_IPV6, IPV6_USER_MTU, 60) } else { (IPPROTO_IP, IP_USER_MTU, 40) };
+    super::udp::try_set_option(&SockRef::from(socket), level, option, bytes + header_bytes);
+}
+
+/// Connects to `address`. A closed port is reported within about a second.
+pub async fn connect(address: SocketAddr, max_segment: Option<u32>) -> io::Result<TcpStream> {
     let socket = socket_for(address)?;
+    if let Some(bytes) = max_segment {
+        limit_segment(&socket, address.is_ipv6(), bytes);
+    }
 
     // The largest round-trip time selects the system's default.
     let parameters = TCP_INITIAL_RTO_PARAMETERS { Rtt: u16::MAX, MaxSynRetransmissions: SYN_RETRANSMISSIONS };

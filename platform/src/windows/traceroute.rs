@@ -4,26 +4,18 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use windows_sys::Win32::Foundation::{HANDLE, INVALID_HANDLE_VALUE};
 use windows_sys::Win32::NetworkManagement::IpHelper::{
-    ICMP_ECHO_REPLY, IP_DEST_HOST_UNREACHABLE, IP_OPTION_INFORMATION, IP_REQ_TIMED_OUT, IP_SUCCESS,
-    IP_TTL_EXPIRED_TRANSIT, IcmpCloseHandle, IcmpCreateFile, IcmpSendEcho,
+    IP_DEST_HOST_UNREACHABLE, IP_OPTION_INFORMATION, IP_REQ_TIMED_OUT, IP_SUCCESS, IP_TTL_EXPIRED_TRANSIT,
+    IcmpSendEcho,
 };
 
 use super::ffi::{self, size_u32};
+use super::ping::{IcmpHandle, ReplyBuffer};
 use crate::HopReply;
-
-/// A reply, and room for its data and for an ICMP error.
-#[derive(Default)]
-#[repr(C)]
-struct ReplyBuffer {
-    reply: ICMP_ECHO_REPLY,
-    data: [u64; 32],
-}
 
 /// Sends packets with a limited time to live to one address.
 pub struct HopProber {
-    icmp: HANDLE,
+    icmp: IcmpHandle,
     to: Ipv4Addr,
     timeout_ms: u32,
 }
@@ -31,12 +23,7 @@ pub struct HopProber {
 impl HopProber {
     /// Opens an ICMP handle for probing `to`. Each reply may take up to `timeout`.
     pub fn open(to: Ipv4Addr, timeout: Duration) -> io::Result<HopProber> {
-        // SAFETY: the call has no precondition.
-        let icmp = unsafe { IcmpCreateFile() };
-        if icmp == INVALID_HANDLE_VALUE {
-            return Err(io::Error::last_os_error());
-        }
-
+        let icmp = IcmpHandle::open()?;
         Ok(HopProber { icmp, to, timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX) })
     }
 
@@ -51,7 +38,7 @@ impl HopProber {
         // SAFETY: the handle is open, and the sizes passed are those of the two buffers.
         let replies = unsafe {
             IcmpSendEcho(
-                self.icmp,
+                self.icmp.0,
                 to,
                 data.as_ptr().cast(),
                 8,
@@ -74,12 +61,5 @@ impl HopProber {
             IP_REQ_TIMED_OUT => HopReply::Silence,
             _ => HopReply::Refused,
         })
-    }
-}
-
-impl Drop for HopProber {
-    fn drop(&mut self) {
-        // SAFETY: the handle is open, and is not used again.
-        unsafe { IcmpCloseHandle(self.icmp) };
     }
 }

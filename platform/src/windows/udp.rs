@@ -2,7 +2,7 @@
 //!
 //! Windows reports an ICMP error for one peer as the failure of a later receive, and does not reliably say which peer
 //! it concerns. These reports are switched off, and any that still arrives is skipped. A closed port therefore looks
-//! like a timeout.
+//! like a timeout, except on a socket that has only one peer.
 
 use std::net::SocketAddr;
 use std::os::windows::io::AsRawSocket as _;
@@ -62,6 +62,12 @@ pub(super) unsafe fn ioctl<I, O>(socket: &Socket, code: u32, input: &I, output: 
     })
 }
 
+/// Sets an option that the socket works without.
+pub(super) fn try_set_option(socket: &Socket, level: i32, option: i32, value: u32) {
+    // SAFETY: the size passed is the value's.
+    unsafe { setsockopt(raw(socket), level, option, value.to_ne_bytes().as_ptr(), 4) };
+}
+
 /// Whether [`take_error`] ever returns an ICMP error.
 pub const REPORTS_ICMP_ERRORS: bool = false;
 
@@ -70,15 +76,15 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
     let mut receive_message: LPFN_WSARECVMSG = None;
     let (level, option) = if is_ipv6 { (IPPROTO_IPV6, IPV6_HOPLIMIT) } else { (IPPROTO_IP, IP_RECVTTL) };
 
-    // SAFETY: the operations take a GUID and return a function pointer, or take a BOOL; the option is a DWORD.
+    // SAFETY: the operations take a GUID and return a function pointer, or take a BOOL.
     unsafe {
         ioctl(socket, SIO_GET_EXTENSION_FUNCTION_POINTER, &WSAID_WSARECVMSG, &mut receive_message)?;
         // The socket works without any of these.
         for report in [SIO_UDP_CONNRESET, SIO_UDP_NETRESET] {
             drop(ioctl(socket, report, &0_i32, &mut 0_i32));
         }
-        setsockopt(raw(socket), level, option, 1_u32.to_ne_bytes().as_ptr(), 4);
     }
+    try_set_option(socket, level, option, 1);
     RECEIVE_MESSAGE.get_or_init(|| receive_message);
 
     // Linux doubles the size that it is given, and the callers rely on that.

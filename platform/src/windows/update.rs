@@ -16,8 +16,8 @@ use windows_sys::Win32::Foundation::{ERROR_INVALID_PARAMETER, ERROR_SERVICE_NEVE
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, GetFinalPathNameByHandleW, SECURITY_ANONYMOUS,
 };
+use windows_sys::Win32::System::ApplicationInstallationAndServicing::MsiEnumRelatedProductsW;
 use windows_sys::Win32::System::EventLog::EVENTLOG_INFORMATION_TYPE;
-use windows_sys::Win32::System::Registry::{HKEY_LOCAL_MACHINE, REG_SZ, RegSetKeyValueW};
 use windows_sys::Win32::System::Threading::{
     OpenProcess, PROCESS_SYNCHRONIZE, PROCESS_TERMINATE, TerminateProcess, WaitForSingleObject,
 };
@@ -35,6 +35,10 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The extension of a replaced program that was still running. The installer removes these files, too.
 const REPLACED_EXTENSION: &str = "replaced";
+/// As in `quire.wxs`.
+const UPGRADE_CODE: &str = "{F14B5A0C-6D0E-4C0B-9B57-3E1C7A92D641}";
+/// Below `HKEY_LOCAL_MACHINE`.
+const INSTALLED_PROGRAMS_KEY: &str = r"SOFTWARE\Microsoft\Windows\CurrentVersion\Uninstall";
 
 /// The updater's directory. It inherits the access rights of Program Files, where only administrators can write.
 #[must_use]
@@ -107,25 +111,24 @@ pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Records the version that has passed its trial. The MSI of an older version then refuses to install or repair.
+/// Records the version that has passed its trial. The MSI of an older version then refuses to install or repair, and the
+/// list of installed programs shows the new one.
 pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
     // Conditions of Windows Installer compare 32-bit integers. `msi.sh` computes the same number.
-    let number = wide((major.min(0x7f) << 24 | minor.min(0xff) << 16 | patch.min(0xffff)).to_string());
-    let bytes = size_of_val(number.as_slice()) as u32;
-    let key = wide(NODE_SERVICE_KEY);
-    let name = wide("UpdatedVersion");
+    let number = major.min(0x7f) << 24 | minor.min(0xff) << 16 | patch.min(0xffff);
+    ffi::set_registry_text(NODE_SERVICE_KEY, "UpdatedVersion", &number.to_string())?;
 
-    // SAFETY: the strings outlive the call, and the size passed is the value's.
-    ffi::check_code(unsafe {
-        RegSetKeyValueW(
-            HKEY_LOCAL_MACHINE,
-            key.as_ptr(),
-            name.as_ptr(),
-            REG_SZ,
-            number.as_ptr().cast(),
-            bytes,
-        )
-    })
+    let key = format!(r"{INSTALLED_PROGRAMS_KEY}\{}", product_code()?);
+    ffi::set_registry_text(&key, "DisplayVersion", &format!("{major}.{minor}.{patch}"))
+}
+
+/// The GUID of the installed MSI, in braces.
+fn product_code() -> io::Result<String> {
+    let upgrade_code = wide(UPGRADE_CODE);
+    let mut product = [0; UPGRADE_CODE.len() + 1];
+    // SAFETY: the buffer has room for a GUID and its terminating zero.
+    ffi::check_code(unsafe { MsiEnumRelatedProductsW(upgrade_code.as_ptr(), 0, 0, product.as_mut_ptr()) })?;
+    Ok(ffi::text_in(&product))
 }
 
 /// Stops the node's service if it is running, and waits for its process to exit.

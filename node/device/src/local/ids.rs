@@ -46,11 +46,6 @@ impl LocalPrinterId {
         }
     }
 
-    /// A printer of which at most the model is known. The model's name starts with the make.
-    pub(super) fn from_model(model: Option<String>, source: String) -> LocalPrinterId {
-        LocalPrinterId { model, source, ..LocalPrinterId::default() }
-    }
-
     /// This identity, with the values of `other` where it has none.
     pub(super) fn or(self, other: LocalPrinterId) -> LocalPrinterId {
         LocalPrinterId {

@@ -20,6 +20,9 @@ const IPP_INTERFACES: [[u8; 3]; 2] = [[PRINTER_CLASS, 1, 4], [VENDOR_CLASS, 9, 1
 const LEDM_INTERFACE: [u8; 3] = [VENDOR_CLASS, 4, 1];
 const HP_VENDOR_ID: &str = "03f0";
 
+/// How [`PortDevice::port`] begins on Windows.
+pub(super) const SPOOLER_PORT: &str = "spooler:";
+
 /// A device on a port, and what one scan has learned of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PortDevice {

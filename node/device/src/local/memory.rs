@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalPrinter;
 use super::ids::{LocalPrinterId, bare_serial, overlap};
-use super::kernel::PortDevice;
+use super::kernel::{PortDevice, SPOOLER_PORT};
 use crate::merge;
 
 /// Beyond this number, the printers that have been unplugged longest are forgotten.
@@ -70,6 +70,12 @@ impl LocalPrinterMemory {
     /// Whether any printer has shown this serial number.
     pub(super) fn knows_serial(&self, serial: &str) -> bool {
         self.printers.iter().any(|printer| printer.serials().contains(&bare_serial(serial)))
+    }
+
+    /// Whether the printer that was last on this port had USB strings.
+    pub(super) fn had_usb_device_on(&self, port: &str) -> bool {
+        let last = self.printers.iter().find(|printer| printer.port == port);
+        last.is_some_and(|printer| !printer.vendor_id.is_empty())
     }
 
     /// For each printer, the position of the known one that it is. Without better evidence, a printer on another port
@@ -152,9 +158,11 @@ impl KnownPrinter {
         }
     }
 
-    /// Gives a new printer its key. One without a USB serial number gets its port, as it did in earlier releases.
+    /// Gives a new printer its key. One without a USB serial number or on Windows gets its port, under which earlier
+    /// releases have stored it.
     fn introduce(&mut self, others: &[&KnownPrinter]) {
-        let by_serial = self.usb.serial.iter().map(|serial| format!("serial:{serial}"));
+        let serial = self.usb.serial.iter().filter(|_| !self.port.starts_with(SPOOLER_PORT));
+        let by_serial = serial.map(|serial| format!("serial:{serial}"));
         let numbered = (2..=others.len() + 2).map(|number| format!("{}/{number}", self.port));
         let is_free = |key: &String| others.iter().all(|other| other.key != *key);
         let key = by_serial.chain([self.port.clone()]).chain(numbered).find(is_free);

@@ -88,7 +88,7 @@ impl LocalPrinter {
 /// Finds all attached printers, each once, and adds them to `memory`.
 pub async fn find(sources: &LocalSources, memory: &mut LocalPrinterMemory) -> Vec<LocalPrinter> {
     let mut printers = match quire_platform::system::spooler_queues().await {
-        Some(queues) => spooler::printers(queues),
+        Some(queues) => spooler::printers(queues, memory),
         None => find_on_ports(sources, memory).await,
     };
 

@@ -13,11 +13,9 @@ use parking_lot::Mutex;
 
 use crate::engine::EngineCore;
 use crate::in_flight::SlotWork;
+use crate::rate::pacing::BURST;
 use crate::sweep::NextProbe;
 use crate::timer_wheel::SlotRef;
-
-/// How far sending may run ahead of the even pace, so that a late timer does not lower the rate.
-const BURST: Duration = Duration::from_millis(4);
 
 /// The limit of one network. At an address, that of the longest prefix applies.
 #[derive(Clone, Debug, PartialEq, Eq)]

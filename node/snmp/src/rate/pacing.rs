@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use quire_platform::process::TIMER_TICK;
+
 /// The clock granularity G of RFC 6298 section 2.3, in microseconds. A device that gives 25 responses a
 /// second delays one by 40 ms behind another, and this host may be busy for as long. Without the margin, the
 /// timeout on a steady path equals its round trip, and nearly every slightly late response causes a
@@ -58,9 +60,14 @@ pub(crate) struct PacketLimiter {
     due: u64,
 }
 
-/// How far sending may run ahead of the even pace, in nanoseconds: at 500 packets a second that is 2 packets. With
-/// less, a timer that wakes late (tokio's resolution is 1 ms) would lower the rate.
-const BURST: u64 = 4_000_000;
+/// How far sending may run ahead of the even pace. At 500 packets a second, that is 2 packets on Linux and 9 on Windows.
+pub(crate) const BURST: Duration = burst_for(TIMER_TICK);
+
+/// A timer wakes up to a tick late, and a shorter burst would lower the rate. The rest is for tokio's rounding, and for
+/// the scheduler.
+const fn burst_for(tick: Duration) -> Duration {
+    tick.saturating_add(Duration::from_millis(3))
+}
 
 impl PacketLimiter {
     pub(crate) fn new(rate: u32) -> PacketLimiter {
@@ -105,7 +112,11 @@ impl PacketLimiter {
 
     /// When the next permit is available, in microseconds.
     pub(crate) fn ready_at(&self) -> u64 {
-        if self.interval == 0 { 0 } else { self.due.saturating_sub(BURST).div_ceil(1000) }
+        self.ready_with_burst(BURST)
+    }
+
+    fn ready_with_burst(&self, burst: Duration) -> u64 {
+        if self.interval == 0 { 0 } else { self.due.saturating_sub(burst.as_nanos() as u64).div_ceil(1000) }
     }
 }
 
@@ -179,6 +190,35 @@ mod tests {
         }
         assert!(sent.len() >= 1500);
         assert!(PacketLimiter::new(0).try_acquire(0));
+    }
+
+    #[test]
+    fn packet_limiter_keeps_its_rate_with_timers_that_wake_only_at_a_tick() {
+        let sent_in_10_seconds = |rate: u32, tick_micros: usize, burst: Duration| {
+            let mut limiter = PacketLimiter::new(rate);
+            let mut sent = 0;
+            for now in (0..10_000_000).step_by(tick_micros) {
+                while limiter.ready_with_burst(burst) <= now {
+                    limiter.charge(1, now);
+                    sent += 1;
+                }
+            }
+            sent
+        };
+
+        for tick_micros in [1_000, 15_625] {
+            let burst = burst_for(Duration::from_micros(tick_micros as u64));
+            for rate in [20, 100, 500, 5_000] {
+                let sent: u32 = sent_in_10_seconds(rate, tick_micros, burst);
+                assert!(
+                    sent.abs_diff(10 * rate) <= rate / 100 + 1,
+                    "{sent} at {rate} a second, {tick_micros} us"
+                );
+            }
+        }
+
+        let fine_burst = burst_for(Duration::from_millis(1));
+        assert_eq!(sent_in_10_seconds(500, 15_625, fine_burst), 1_920, "a burst must outlast the tick");
     }
 
     #[test]

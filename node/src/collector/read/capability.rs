@@ -31,7 +31,7 @@ pub(crate) async fn publish_capabilities(cluster: Cluster, stop: CancellationTok
 async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
     let mut has_warned = false;
     loop {
-        let may_ping = quire_platform::ping::open().is_ok();
+        let may_ping = quire_platform::ping::check_allowed().is_ok();
         let lacks_ping = !may_ping
             && cluster.settings().ok().flatten().is_some_and(|settings| settings.discovery.uses_ping());
         if lacks_ping && !has_warned {

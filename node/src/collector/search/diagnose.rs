@@ -41,10 +41,11 @@ async fn serve(cluster: &Cluster, snmp: &Snmp, request: PeerDiagnoseRequest) {
         diagnosed = diagnose(cluster, snmp, &message) => diagnosed,
     };
 
+    let may_ping = cluster.settings().ok().flatten().is_some_and(|settings| settings.discovery.ping);
     drop(reply.send(DiagnoseReply {
         error: diagnosed.as_ref().err().map(|error| format!("{error:#}")),
         evidence: diagnosed.unwrap_or_default(),
-        hears_icmp: quire_platform::udp::REPORTS_ICMP_ERRORS,
+        hears_icmp: AddressDiagnosis::hears_icmp(may_ping),
     }));
 }
 

@@ -20,6 +20,7 @@ use quire_proto::cluster::{AddressEvidence, CredentialTest, learn_request};
 use quire_proto::id::NodeId;
 use quire_proto::store::{AddressOutcome, UnitRow};
 use quire_proto::upstream::AddressFinding;
+use quire_snmp::AddressDiagnosis;
 use quire_web::sweep::why::{AddressAnswer, NodeProbeAnswer, WhyCause, WhyOutcome};
 
 use super::ask::{self, SweepAfter};
@@ -108,7 +109,7 @@ pub(in crate::console) async fn explain(
     let (mut places, is_hidden) = locate(state, ip)?;
     let place = places.swap_remove(0);
     let Some(ip) = (if is_hidden { place.substitute } else { Some(ip) }) else {
-        return Ok(to_finding(as_unanswered(place)));
+        return Ok(to_finding(as_unanswered(state, place)));
     };
 
     let meta = rows::meta(&state.cluster.view()).map_err(|error| error.to_string())?;
@@ -121,7 +122,7 @@ pub(in crate::console) async fn explain(
 
     let has_answered = asked.cause == Some(WhyCause::Answers);
     if is_hidden && has_answered {
-        return Ok(to_finding(as_unanswered(place)));
+        return Ok(to_finding(as_unanswered(state, place)));
     }
 
     // Only a sweep lists a new printer.
@@ -134,7 +135,7 @@ pub(in crate::console) async fn explain(
     }
 
     if asked.device.as_deref().is_some_and(|id| !is_visible(state, id)) && !has_answered {
-        return Ok(to_finding(as_unanswered(place)));
+        return Ok(to_finding(as_unanswered(state, place)));
     }
 
     // A network's name may be that of a hidden part.
@@ -159,11 +160,12 @@ async fn wait_for_answer(state: &ConsoleState, ip: IpAddr) -> Result<AddressAnsw
 }
 
 /// The answer for an address from which no node got anything.
-fn as_unanswered(place: Place) -> AddressAnswer {
+fn as_unanswered(state: &ConsoleState, place: Place) -> AddressAnswer {
+    let may_ping = state.cluster.settings().ok().flatten().is_some_and(|settings| settings.discovery.ping);
     let got_nothing = |(_, name): &(u64, String)| NodeEvidence {
         node: name.clone(),
         evidence: Ok(AddressEvidence::default()),
-        hears_icmp: quire_platform::udp::REPORTS_ICMP_ERRORS,
+        hears_icmp: AddressDiagnosis::hears_icmp(may_ping),
     };
     let nodes = Vec::from_iter(place.probe.nodes.iter().map(got_nothing));
 
