@@ -34,7 +34,7 @@ accidents=(iproute2 nftables libfaketime)
 bench=(iproute2 nftables snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter etcd-server postgresql gnuplot-nox)
 # The cross compiler, and what makes and signs the installer.
 windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
-windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
+windows_test=(wine wine64 iproute2 nftables openssl zstd python3-venv)
 optional=()
 
 only_packages=

@@ -8,6 +8,7 @@ import struct
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -128,7 +129,22 @@ def new_namespace(workspace: Workspace) -> tuple[int, Command]:
     return holder, ["nsenter", f"--net=/proc/{holder}/ns/net"]
 
 
-def build_network(workspace: Workspace) -> None:
+@dataclass(frozen=True)
+class Network:
+    """The prefixes for commands on the router, which also has the printers of LINK, and on the printers of ROUTED."""
+
+    router: Command
+    far: Command
+
+
+def icmp_count(name: str, namespace: Command = ()) -> int:
+    """A counter of the kernel, such as `InEchos`."""
+    lines = run(*namespace, "cat", "/proc/net/snmp").ok().splitlines()
+    names, values = (line.split() for line in lines if line.startswith("Icmp:"))
+    return int(values[names.index(name)])
+
+
+def build_network(workspace: Workspace) -> Network:
     """Connects this machine to LINK, and through ROUTER to ROUTED. Each has printers from its address 101 on."""
     (router_pid, router), (far_pid, far) = new_namespace(workspace), new_namespace(workspace)
     hosts = range(101, 101 + PRINTERS_PER_NETWORK)
@@ -146,3 +162,4 @@ def build_network(workspace: Workspace) -> None:
     run(*router, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward && echo 0 >/proc/sys/net/ipv4/icmp_ratelimit").ok()
     start_fleet(workspace, "10.77.0.101", PRINTERS_PER_NETWORK, router)
     start_fleet(workspace, "10.77.1.101", PRINTERS_PER_NETWORK, far)
+    return Network(router, far)

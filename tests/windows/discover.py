@@ -1,7 +1,6 @@
 """`quire.exe discover` finds what `quire discover` finds on Linux."""
 
 from contextlib import ExitStack
-from pathlib import Path
 
 import devices
 from harness import Cli, Row, Workspace, check, step
@@ -42,12 +41,6 @@ def discover_on_both(workspace: Workspace, machine: Machine, arguments: str, ign
     return windows
 
 
-def unreachable_messages() -> int:
-    """How many ICMP messages "destination unreachable" this namespace has received."""
-    names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line.startswith("Icmp:"))
-    return int(values[names.index("InDestUnreachs")])
-
-
 def recordings(workspace: Workspace, machine: Machine) -> None:
     step("Read the recordings of real devices, with closed ports between them")
     if not devices.has_recordings():
@@ -63,10 +56,10 @@ def closed_ports(workspace: Workspace, machine: Machine) -> None:
     step("Sweep a /20 in which nearly every port is closed")
     for network in range(0, 16, 4):
         devices.start_fleet(workspace, f"127.24.{network}.200", 10)
-    before = unreachable_messages()
+    before = devices.icmp_count("InDestUnreachs")
     found = machine.portable.rows("discover", "127.24.0.0/20", "--rate", "2000")
     check(len(found) == 40 and all(row["counters"]["total"] for row in found), found)
-    check(unreachable_messages() - before >= 4000, "the closed ports were not reported by ICMP")
+    check(devices.icmp_count("InDestUnreachs") - before >= 4000, "the closed ports were not reported by ICMP")
 
 
 def web_pages_and_ipp(workspace: Workspace, machine: Machine) -> None:

@@ -33,12 +33,19 @@ def check_installed(machine: Machine, build: str = "current") -> None:
     service = {name: data for name, (_, data) in machine.registry(SERVICE_KEY).items()}
     # Wine's installer does not put the path in quotes.
     check(service.get("ImagePath", "").replace('"', "") == r"C:\Program Files\Quire\quire.exe service run", service)
-    check(service["ObjectName"] == r"NT SERVICE\Quire" and service["Start"] == "0x2", service)
+    check(service["ObjectName"] == r"NT AUTHORITY\LocalService" and service["Start"] == "0x2", service)
     source = machine.registry(EVENT_SOURCE_KEY)
     check(source.get("EventMessageFile") == ("REG_EXPAND_SZ", r"%SystemRoot%\System32\EventCreate.exe"), source)
     check(source["TypesSupported"] == ("REG_DWORD", "0x7"), source)
     check(len(machine.service_processes()) == 1, "the service does not run")
     wait("the updater", lambda: check(len(machine.updater_processes()) == 1, "it does not run"))
+
+
+def check_version_resources(machine: Machine) -> None:
+    version = machine.quire("--version").ok().split()[1]
+    for name in ("quire.exe", "quire-updater.exe"):
+        resource = run("x86_64-w64-mingw32-windres", "--input-format", "coff", machine.program_files / name).ok()
+        check(f'"ProductVersion", "{version}"' in resource and f'"OriginalFilename", "{name}"' in resource, resource)
 
 
 def check_removed(machine: Machine) -> None:
@@ -108,6 +115,7 @@ def test(workspace: Workspace, machine: Machine) -> None:
     step("Install silently; the service waits to be set up")
     machine.install()
     check_installed(machine)
+    check_version_resources(machine)
     machine.await_console("/livez", 200)
     machine.await_console("/readyz", 503)
     code = machine.quire("login-link").ok().partition("/setup?code=")[2].split()[0]

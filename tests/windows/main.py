@@ -6,19 +6,25 @@ import sys
 import time
 from pathlib import Path
 
+import acceptance
+import causes
 import cluster
 import discover
 import installer
 import service
 import updater
+import usb
 from harness import CheckFailed, Workspace, run, step
 from wine import Machine
 
 PARTS = {
     "discover": discover.test,
+    "usb": usb.test,
+    "causes": causes.test,
     "installer": installer.test,
     "cluster": cluster.test,
     "enroll": cluster.test_enroll,
+    "acceptance": acceptance.test_under_wine,
     "service": service.test,
     "updater": updater.test,
 }

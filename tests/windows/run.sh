@@ -1,15 +1,15 @@
 #!/bin/bash
 # `make windows-test`: quire.exe and its installer under Wine, as root.
 #
-#     run.sh EXE PROGRAMS [discover|installer|cluster|enroll|service|updater]...
+#     run.sh EXE PROGRAMS [PART]...
 #
 # PROGRAMS has quire, quire-admin and quire-fleet for Linux. All processes run in a network namespace without a route out, and in a
 # PID namespace that ends them. KEEP=1 keeps the logs and the Wine prefix.
 #
-# The parts `service` and `updater` need only quire-updater.exe and examples/stand_in_node.exe in the directory of EXE.
+# main.py lists the parts. `service` and `updater` need only quire-updater.exe and examples/stand_in_node.exe in the directory of EXE.
 set -euo pipefail
 
-[ $# -ge 2 ] || { echo "usage: $0 EXE PROGRAMS [discover|installer|cluster|enroll|service|updater]..." >&2; exit 2; }
+[ $# -ge 2 ] || { echo "usage: $0 EXE PROGRAMS [PART]..." >&2; exit 2; }
 exe=$(realpath "$1") programs=$(realpath "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 isolated=(unshare --net --pid --fork --mount-proc --kill-child)
@@ -26,7 +26,7 @@ openssl pkcs12 -export -inkey "$work/key.pem" -in "$work/certificate.pem" -passo
 openssl genpkey -algorithm ed25519 -out "$work/publisher.pem"
 unset WINDOWS_SIGN_COMMAND WINDOWS_CERTIFICATE WINDOWS_PASSWORD_FILE WINDOWS_TIMESTAMP_URL "${!RELEASE_@}"
 with_certificate=(env "WINDOWS_CERTIFICATE=$work/signer.p12" "WINDOWS_PASSWORD_FILE=$work/password")
-if [[ $# == 2 || ${*:3} =~ discover|installer|cluster|enroll ]]; then
+if [[ $# == 2 || ${*:3} =~ discover|usb|causes|installer|cluster|enroll|acceptance ]]; then
     "${with_certificate[@]}" deploy/windows/msi.sh "$exe" "$work/current"
     "${with_certificate[@]}" deploy/windows/msi.sh "$exe" "$work/rebuilt" >/dev/null
     "${with_certificate[@]}" deploy/windows/msi.sh --version 99.0.0 "$exe" "$work/newer" >/dev/null

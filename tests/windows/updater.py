@@ -69,6 +69,7 @@ def test(workspace: Workspace, machine: Machine) -> None:
     request(machine, "11.0.0")
     check_result(machine, "11.0.0", "installed", "", running="11.0.0")
     check((machine.program_data / "data/stopped").read_text() == "10.0.0", "the node was killed")
+    wait("the version", lambda: check(list(machine.installed_products().values()) == ["11.0.0"], machine.installed_products()))
     workspace.kill_all()
 
     step("Refuse an older release, another publisher's, and a repair with the older program")
