@@ -11,7 +11,7 @@ SETTINGS = """
 [discovery]
 segments = ["10.77.0.96/28", "10.77.1.96/28", "10.77.2.0/29"]
 [metering]
-every = "30s"
+every = "15s"
 [[snmp]]
 version = "2c"
 community = "public"
@@ -45,7 +45,7 @@ def await_printers(machine: Machine) -> None:
 def await_loss(machine: Machine, cause: str) -> None:
     def is_open() -> None:
         alerts = machine.quire.rows("alerts")
-        check(any(alert["rule"] == "printers lost" and cause in json.dumps(alert) for alert in alerts), alerts)
+        check(any(alert["name"] == "printers lost" and cause in json.dumps(alert) for alert in alerts), alerts)
 
     wait("the alert `printers lost`", is_open)
 
@@ -69,7 +69,7 @@ def test(workspace: Workspace, machine: Machine) -> None:
     snmp_off = "ip daddr != { 10.77.0.101, 10.77.1.101 } udp dport 161 reject"
     set_firewall(network.far, snmp_off)
     set_firewall(network.router, f"ip daddr 10.77.0.0/24 {snmp_off}")
-    await_loss(machine, "SNMP")
+    await_loss(machine, "SNMP port is closed")
     check_causes(machine, {"10.77.0.102": "snmp-off", "10.77.1.102": "snmp-off"})
 
     step("Printers are switched off, ignore SNMP, or are behind a firewall")

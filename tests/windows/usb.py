@@ -1,6 +1,6 @@
 """USB printers in the spooler. Wine has none, so this writes what Windows keeps about them into the registry."""
 
-from harness import Workspace, check, run, step
+from harness import Workspace, check, run, step, wait
 from wine import Machine, windows_path
 
 CONTROL_SET = r"HKEY_LOCAL_MACHINE\System\CurrentControlSet"
@@ -56,6 +56,18 @@ def test(workspace: Workspace, machine: Machine) -> None:
         ("Canon", "Canon MF240 Series", None),
     }
     check(facts == expected and len(found) == len(expected), found)
-    check(all("meter" in row["web_problem"] for row in found), found)
 
+    step("The service lists them, and says why they have no meters")
+    machine.install(CLUSTER="office", NODEADDRESS="127.0.0.1:7440")
+    settings = windows_path(workspace.write("settings.toml", '[discovery]\nsegments = ["127.27.0.0/30"]\n'))
+    wait("the node", lambda: machine.quire("settings", "apply", settings).ok())
+
+    def are_listed() -> None:
+        rows = machine.quire.rows("devices")
+        check({(row["vendor"], row["model"], row.get("serial")) for row in rows} == expected, rows)
+        check(all("type in its meters" in row.get("web_problem", "") for row in rows), rows)
+
+    wait("the printers", are_listed)
+    machine.uninstall()
+    machine.delete_data()
     run("wine", "reg", "delete", rf"{CONTROL_SET}\Control\Print\Printers", "/f").ok()

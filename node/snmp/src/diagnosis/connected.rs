@@ -3,17 +3,17 @@
 //! Such a socket fails when a port unreachable arrives. It hears no response from another address than its peer's.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
-use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use crate::socket::TTL;
 
 /// The wait for a reply, which outlasts a round.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The requests of a diagnosis ask for a few short values.
 const MAX_RESPONSE_BYTES: usize = 8_192;
 
@@ -31,7 +31,7 @@ impl ConnectedSockets {
     pub(super) fn send(&mut self, peer: SocketAddr, packet: &[u8]) -> io::Result<()> {
         let any: IpAddr =
             if peer.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-        let socket = std::net::UdpSocket::bind((any, 0))?;
+        let socket = UdpSocket::bind((any, 0))?;
         let _ = if peer.is_ipv6() {
             SockRef::from(&socket).set_unicast_hops_v6(TTL)
         } else {
@@ -41,7 +41,7 @@ impl ConnectedSockets {
         socket.connect(peer)?;
 
         socket.send(packet)?;
-        self.0.spawn(await_reply(UdpSocket::from_std(socket)?, peer));
+        self.0.spawn(await_reply(socket, peer));
         Ok(())
     }
 
@@ -58,16 +58,21 @@ impl ConnectedSockets {
 
 async fn await_reply(socket: UdpSocket, peer: SocketAddr) -> Option<ConnectedReply> {
     let mut response = vec![0; MAX_RESPONSE_BYTES];
-    let received = tokio::time::timeout(REPLY_TIMEOUT, socket.recv(&mut response)).await.ok()?;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
 
-    match received.map_err(|error| error.kind()) {
-        Ok(length) => Some(ConnectedReply::Datagram(response[..length].to_vec())),
-        // Windows gives the first, and Wine the second.
-        Err(io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused) => {
-            Some(ConnectedReply::PortUnreachable(peer))
+    while Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let error = match socket.recv(&mut response) {
+            Ok(length) => return Some(ConnectedReply::Datagram(response[..length].to_vec())),
+            // Windows fails the receive. Wine only keeps the error in the socket, and wakes no reader for it.
+            Err(error) => socket.take_error().ok().flatten().unwrap_or(error),
+        };
+
+        if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused) {
+            return Some(ConnectedReply::PortUnreachable(peer));
         }
-        Err(_) => None,
     }
+    None
 }
 
 #[cfg(test)]
@@ -76,7 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn connected_sockets_report_a_response_and_a_closed_port() {
-        let device = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let device = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut sockets = ConnectedSockets::default();
 
         sockets.send(device.local_addr().unwrap(), b"request").unwrap();
