@@ -7,6 +7,8 @@
 //!
 //! Invariant: no two attached printers of one maker report the same serial number. The one that was known first keeps it.
 
+use std::collections::BTreeSet;
+
 use quire_coordinator::identity::evidence::{models_agree, normalize_model};
 use quire_proto::reading::{Reading, Via};
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,8 @@ struct KnownPrinter {
     key: String,
     /// Where it was attached last.
     port: String,
+    /// Where it was attached before. Windows keeps a queue for each port.
+    former_ports: BTreeSet<String>,
     vendor_id: String,
     /// What it has answered by IPP or on its pages.
     answered: LocalPrinterId,
@@ -72,10 +76,10 @@ impl LocalPrinterMemory {
         self.printers.iter().any(|printer| printer.serials().contains(&bare_serial(serial)))
     }
 
-    /// Whether the printer that was last on this port had USB strings.
+    /// Whether a printer with USB strings has ever been on this port.
     pub(super) fn had_usb_device_on(&self, port: &str) -> bool {
-        let last = self.printers.iter().find(|printer| printer.port == port);
-        last.is_some_and(|printer| !printer.vendor_id.is_empty())
+        let mut on_usb = self.printers.iter().filter(|printer| !printer.vendor_id.is_empty());
+        on_usb.any(|printer| printer.port == port || printer.former_ports.contains(port))
     }
 
     /// For each printer, the position of the known one that it is. Without better evidence, a printer on another port
@@ -150,6 +154,10 @@ impl KnownPrinter {
     fn recall(&mut self, known: &KnownPrinter) {
         self.key.clone_from(&known.key);
         self.shared_serials.clone_from(&known.shared_serials);
+        self.former_ports.clone_from(&known.former_ports);
+        if known.port != self.port {
+            self.former_ports.insert(known.port.clone());
+        }
 
         for (now, before) in [(&mut self.answered, &known.answered), (&mut self.ieee1284, &known.ieee1284)] {
             // Another spelling would be another device.
