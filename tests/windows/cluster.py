@@ -187,9 +187,9 @@ class Site:
         if self.windows.status()["leader"] != WINDOWS:
             self.windows("transfer-leader", WINDOWS).ok()
         wait("the Windows node to lead", lambda: check(self.windows.status()["role"] == "leader", "it follows"))
-        before = self.machine.service_log().count("hand the leadership over")
+        before = self.machine.service_log().count("hands the lead over")
         self.machine.stop_service()
-        check(self.machine.service_log().count("hand the leadership over") > before, "it stopped without handing over")
+        check(self.machine.service_log().count("hands the lead over") > before, "it stopped without handing over")
         await_uplink(self.first.cli, WINDOWS)
         self.machine.check_log_lacks(self.token)
         self.machine.start_service()
