@@ -47,11 +47,12 @@ struct Place {
     substitute: Option<IpAddr>,
 }
 
-/// The last address of an IPv4 range that was silent in its sweep, and that `is_allowed` accepts.
+/// The last address of an IPv4 range at which no sweep has found anything, and that `is_allowed` accepts.
 fn empty_address(unit: &UnitRow, is_allowed: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
     let range = unit.prefix.parse::<IpNet>().ok().filter(|range| range.addr().is_ipv4())?;
+    // Before its first sweep has ended, a range has no outcomes. A hidden address needs its substitute then too.
     let is_silent =
-        |ip: IpAddr| matches!(sweep_result::outcome_at(unit, ip), Some((AddressOutcome::Silent, _)));
+        |ip: IpAddr| matches!(sweep_result::outcome_at(unit, ip), None | Some((AddressOutcome::Silent, _)));
 
     // A gateway often has the very last one.
     let hosts = Vec::from_iter(unit_hosts(range, &unit.segment).filter(|ip| *ip != range.broadcast()));
@@ -236,6 +237,15 @@ pub(in crate::console) async fn test_credential(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hidden_address_has_a_substitute_before_the_first_sweep_has_ended() {
+        let unit =
+            UnitRow { prefix: "10.1.0.0/29".into(), segment: "10.1.0.0/29".into(), ..UnitRow::default() };
+        let hidden = IpAddr::from([10, 1, 0, 5]);
+
+        assert_eq!(empty_address(&unit, |ip| ip != hidden), Some([10, 1, 0, 4].into()));
+    }
 
     #[test]
     fn listed_printer_is_no_good_finding_once_the_probes_name_a_fault() {
