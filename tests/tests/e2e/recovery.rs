@@ -261,7 +261,7 @@ fn node_without_a_quorum_keeps_reading_starts_no_sweep_and_commits_its_readings_
     })?;
     let owner = unit["node"].as_str().context("the unit has no owner")?;
 
-    queue_a_sweep_behind_a_running_one(&cluster, &fleet, owner)?;
+    queue_a_sweep_behind_a_running_one(&cluster, owner)?;
 
     let others = ["n1", "n2", "n3"].into_iter().filter(|name| *name != owner);
     others.clone().try_for_each(|name| cluster.kill(name))?;
@@ -302,15 +302,11 @@ fn node_without_a_quorum_keeps_reading_starts_no_sweep_and_commits_its_readings_
 
 /// Requests a sweep during the second pass of another. It is due when that one ends, by which time the test has
 /// removed the quorum. Returns when `owner` has applied the request.
-fn queue_a_sweep_behind_a_running_one(cluster: &TestCluster, fleet: &Fleet, owner: &str) -> Result<()> {
-    let probes_of_silent = || -> u64 {
-        let rows = fleet.truth().iter().zip(fleet.counts());
-        rows.filter(|(truth, _)| truth.silent).map(|(_, count)| count.received).sum()
-    };
-    let before = probes_of_silent();
+fn queue_a_sweep_behind_a_running_one(cluster: &TestCluster, owner: &str) -> Result<()> {
     cluster.quire_any(&["sweep"])?.ok()?;
     wait("the second pass to begin", TRANSITION_TIMEOUT, || {
-        ensure!(probes_of_silent() >= before + 2, "the silent printer has had no second probe");
+        let units = cluster.list(&["units"])?;
+        ensure!(units.iter().any(|unit| unit["seconds_left"].is_u64()), "{units:?}");
         Ok(())
     })?;
 
