@@ -34,6 +34,9 @@ case $target in
     *-mingw32)
         flags+=("-Wa,-mbig-obj" -DDWIN32 -DOS_WIN -D_MBCS -DWIN64 -DNOMINMAX -DROCKSDB_WINDOWS_UTF8_FILENAMES
             -D_POSIX_C_SOURCE=1 -D_WIN32_WINNT=_WIN32_WINNT_VISTA)
+        # MinGW frees a thread's variables before it runs their destructors, so that of the performance counters would
+        # corrupt the heap when a thread ends.
+        flags+=(-DNPERF_CONTEXT)
         mapfile -t sources < <(printf '%s\n' "${sources[@]}" | grep -v '_posix\.cc$')
         sources+=(port/win/{env_default,port_win,xpress_win,io_win,win_thread,env_win,win_logger}.cc)
         # In one translation unit, RocksDB's own CreateFile would hide that of Windows.

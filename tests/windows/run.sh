@@ -18,6 +18,12 @@ isolated=(unshare --net --pid --fork --mount-proc --kill-child)
 work=$(mktemp -d -t quire-windows.XXXXXX)
 trap 'if [ -n "${KEEP:-}" ]; then echo "windows-test: kept $work" >&2; else rm -rf "$work"; fi' EXIT
 
+echo "== RocksDB has no performance counters for each thread"
+# The crash that they cause is too rare for a test of the program (deploy/dist/rocksdb.sh).
+library=$(CXX=x86_64-w64-mingw32-g++-posix AR=x86_64-w64-mingw32-ar deploy/dist/rocksdb.sh)
+x86_64-w64-mingw32-nm "$library/librocksdb.a" >"$work/symbols"
+! grep '__emutls_v.*perf_context' "$work/symbols" || { echo "windows-test: their destructor reads freed memory" >&2; exit 1; }
+
 echo "== Build and sign the installers"
 openssl rand -hex 16 >"$work/password"
 openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj "/CN=Quire test" -addext extendedKeyUsage=codeSigning \
