@@ -1,5 +1,6 @@
 //! The node's I/O for `propose`.
 
+use std::error::Error as _;
 use std::fmt;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quire_proto::cluster::propose_reply;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Outcome;
 use tokio::sync::watch;
+use tonic::{Code, ConnectError, Status};
 
 use super::propose::{ProposeAttempt, ProposerHost, WriteResult};
 use super::{Proposal, Raft, TypeConfig};
@@ -79,13 +81,41 @@ impl ProposerHost for Proposer {
             Ok(propose_reply::Result::Leader(leader)) => ProposeAttempt::NotLeader(Some(leader)),
             Err(status) => {
                 tracing::debug!(node, %status, "cannot forward a proposal to the leader");
-                match status.code() {
-                    tonic::Code::Unavailable
-                    | tonic::Code::PermissionDenied
-                    | tonic::Code::FailedPrecondition => ProposeAttempt::NotLeader(None),
-                    _ => ProposeAttempt::Unknown,
-                }
+                if is_refusal(&status) { ProposeAttempt::NotLeader(None) } else { ProposeAttempt::Unknown }
             }
         }
+    }
+}
+
+/// Whether a failed call shows that the peer has not accepted the command.
+fn is_refusal(status: &Status) -> bool {
+    match status.code() {
+        Code::PermissionDenied | Code::FailedPrecondition => true,
+        // tonic also gives this code to a call whose connection timed out after the request was sent. A peer's own answer
+        // has no source.
+        Code::Unavailable => {
+            let mut sources = std::iter::successors(status.source(), |&error| error.source());
+            status.source().is_none() || sources.any(|error| error.is::<ConnectError>())
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn command_may_be_committed_if_its_connection_timed_out_but_not_if_there_was_none() {
+        let mut timed_out = Status::unavailable("keep-alive timed out");
+        timed_out.set_source(Arc::new(io::Error::from(io::ErrorKind::TimedOut)));
+        let not_connected = ConnectError(io::Error::from(io::ErrorKind::ConnectionRefused).into());
+
+        assert!(!is_refusal(&timed_out));
+        assert!(is_refusal(&Status::from_error(not_connected.into())));
+        assert!(is_refusal(&Status::unavailable("this node does not know the caller yet")));
     }
 }

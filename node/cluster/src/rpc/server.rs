@@ -594,8 +594,8 @@ impl Service for RaftService {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 propose_reply::Result::Leader(to.leader_id.filter(|leader| *leader != self.me).unwrap_or(0))
             }
-            Err(RaftError::APIError(unknown)) => return Err(Status::aborted(unknown.to_string())),
-            Err(RaftError::Fatal(fatal)) => return Err(unavailable(fatal)),
+            // Raft may have replicated the command before it failed.
+            Err(unknown) => return Err(Status::aborted(unknown.to_string())),
         };
         Ok(Response::new(proto::ProposeReply { result: Some(result) }))
     }
