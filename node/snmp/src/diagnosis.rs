@@ -15,7 +15,7 @@ mod rounds;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
 use quire_platform::ping::Pinger;
@@ -34,6 +34,8 @@ use crate::{Credential, LINK_SHARE, PacketKind, Snmp, SnmpRequest, VarBind};
 /// Traceroute's first port, which is closed on every host.
 const CLOSED_PORT: u16 = 33_434;
 const RECEIVE_BUFFER: usize = 256 << 10;
+/// How long sweeps wait beyond the time of the next packet, which a busy machine sends late.
+const HOLD_MARGIN: Duration = Duration::from_secs(1);
 
 /// The addresses to diagnose, and how.
 pub struct AddressDiagnosis {
@@ -47,6 +49,8 @@ pub struct AddressDiagnosis {
     pub only_slow: bool,
     /// The last so many peers get no slow round, and nothing more once an error has explained their silence.
     pub quick: usize,
+    /// The engine's sweeps wait during the slow round, so that they do not use up the routers' errors.
+    pub holds_sweeps: bool,
     pub dscp: u8,
     pub may_send: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
 }
@@ -82,7 +86,14 @@ impl AddressDiagnosis {
 
             // The rounds time their packets, so they keep the pace of each network themselves.
             let interval = |ip| snmp.network_interval(ip).max(snmp.interval() * LINK_SHARE);
-            match rounds.poll(now, interval) {
+            let step = rounds.poll(now, interval);
+            if self.holds_sweeps
+                && let Some(until) = rounds.needs_errors_until()
+            {
+                snmp.hold_sweeps(until.saturating_sub(now) + HOLD_MARGIN);
+            }
+
+            match step {
                 Step::Done => break,
                 Step::Send(index, packet) => {
                     self.charge(rounds.targets[index].peer.ip(), snmp)?;
@@ -235,6 +246,7 @@ mod tests {
             ping: false,
             only_slow: false,
             quick: 0,
+            holds_sweeps: false,
             dscp: 0,
             may_send: Box::new(|_| false),
         };

@@ -95,6 +95,7 @@ enum Command {
     KnownAgents(Vec<KnownAgent>),
     Limit(Box<LearnedLimit>),
     CheckLost(BTreeSet<IpNet>),
+    HoldSweeps(Duration),
 }
 
 /// A sweep to start, and the channel for its events.
@@ -297,6 +298,11 @@ impl Snmp {
         self.command(Command::CheckLost(ranges));
     }
 
+    /// Makes all sweeps wait for this time.
+    pub(crate) fn hold_sweeps(&self, duration: Duration) {
+        self.command(Command::HoldSweeps(duration));
+    }
+
     /// Changes the rate limit, given as the time between two packets. Zero means no limit.
     pub fn set_interval(&self, interval: Duration) {
         let nanos = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
@@ -428,6 +434,7 @@ impl Callers {
             Command::NetworkLimits(table) => core.set_network_limits(table),
             Command::KnownAgents(agents) => core.add_known_agents(agents, now),
             Command::CheckLost(ranges) => core.check_lost_ranges(&ranges, now),
+            Command::HoldSweeps(duration) => core.hold_sweeps(duration, now),
             Command::Limit(limit) => core.restore_limit(*limit, now),
             Command::Interval(interval) => core.set_interval(interval, now),
             Command::ExternalPacket => core.count_external_packets(1, now),

@@ -83,6 +83,8 @@ pub(crate) struct EngineCore {
     pub(crate) pings: VecDeque<Ipv4Addr>,
     /// The single-pass sweep that was served last; such sweeps take turns.
     pub(crate) last_served: u32,
+    /// No sweep sends before this time, but for a burst, which ends within seconds.
+    pub(crate) sweeps_held_until: u64,
     /// The number of slots that belong to requests, not sweeps.
     pub(crate) request_slots: usize,
     events: VecDeque<Completion>,
@@ -120,6 +122,7 @@ impl EngineCore {
             can_ping: false,
             pings: VecDeque::new(),
             last_served: 0,
+            sweeps_held_until: 0,
             request_slots: 0,
             events: VecDeque::new(),
             excluded: Vec::new(),

@@ -13,6 +13,7 @@
 use std::collections::hash_map::Entry;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
+use std::time::{Duration, Instant};
 
 use crate::SweepPass;
 use crate::engine::EngineCore;
@@ -27,7 +28,7 @@ impl EngineCore {
             .next_limited_request(now)
             .or_else(|| self.paths.next_waiting(now))
             .or_else(|| self.requests.pop_front());
-        if request.is_some() {
+        if request.is_some() || now < self.sweeps_held_until {
             return request;
         }
 
@@ -47,6 +48,11 @@ impl EngineCore {
             .next_of_sweeps(0, is_first, now)
             .or_else(|| self.next_of_sweeps(0, SweepPass::is_second, now));
         found.map(|(_, next)| next)
+    }
+
+    /// Makes all sweeps wait, also those that begin meanwhile. Requests go on.
+    pub(crate) fn hold_sweeps(&mut self, duration: Duration, now: Instant) {
+        self.sweeps_held_until = self.sweeps_held_until.max(self.micros(now + duration));
     }
 
     /// The next slot of the oldest sweep after `id` whose pass is wanted and that has something to send, with that

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::probe_with_controls;
+use super::{Sweeps, probe_with_controls};
 
 /// The shortest pause between two reviews, and so between two rounds of a node's probes.
 const REVIEW_PAUSE: Duration = Duration::from_secs(3);
@@ -88,7 +88,7 @@ fn plan(cluster: &Cluster, busy: &BTreeSet<u64>) -> Result<PlannedReview, TableE
 
 /// Returns the round's node.
 async fn run_round(cluster: Cluster, claim: Epoch, round: DiagnosisRound) -> u64 {
-    let evidence = probe_with_controls(&cluster, &round.targets).await;
+    let evidence = probe_with_controls(&cluster, &round.targets, Sweeps::Continue).await;
     let probes = round.judge(&evidence, clock::now());
     tracing::debug!(?probes, "probed silent printers");
 

@@ -16,21 +16,33 @@ use quire_proto::id::NodeId;
 /// Lets one of the operators' batches run at a time, in the order of arrival.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
+/// Whether the nodes' sweeps wait for the probes, with which they share the routers' ICMP errors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sweeps {
+    Wait,
+    /// Silent printers are probed in every read interval, which would starve the search.
+    Continue,
+}
+
 /// Like [`probe_with_controls`], after the operators' earlier batches.
 pub(crate) async fn probe_batch(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<TargetEvidence> {
     let _turn = TURN.lock().await;
-    probe_with_controls(cluster, targets).await
+    probe_with_controls(cluster, targets, Sweeps::Wait).await
 }
 
 /// Probes the targets, and then the controls of the ranges in which silence is still unexplained.
-async fn probe_with_controls(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<TargetEvidence> {
-    let batch = ProbeBatch::new(targets, probe(cluster, targets).await);
-    let control_evidence = probe(cluster, batch.controls()).await;
+async fn probe_with_controls(
+    cluster: &Cluster,
+    targets: &[DiagnosisTarget],
+    sweeps: Sweeps,
+) -> Vec<TargetEvidence> {
+    let batch = ProbeBatch::new(targets, probe(cluster, targets, sweeps).await);
+    let control_evidence = probe(cluster, batch.controls(), sweeps).await;
     batch.finish(&control_evidence)
 }
 
 /// What each target's nodes got, in the order of the targets.
-async fn probe(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<Vec<NodeEvidence>> {
+async fn probe(cluster: &Cluster, targets: &[DiagnosisTarget], sweeps: Sweeps) -> Vec<Vec<NodeEvidence>> {
     let mut by_node: BTreeMap<(u64, String), BTreeMap<IpAddr, bool>> = BTreeMap::new();
     for target in targets {
         for node in &target.nodes {
@@ -39,7 +51,7 @@ async fn probe(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<Vec<NodeEv
     }
 
     let calls = Vec::from_iter(
-        by_node.into_iter().map(|((id, name), addresses)| probe_from(cluster, id, name, addresses)),
+        by_node.into_iter().map(|((id, name), addresses)| probe_from(cluster, id, name, addresses, sweeps)),
     );
     let replies = futures::future::join_all(calls).await;
 
@@ -56,6 +68,7 @@ async fn probe_from(
     id: u64,
     name: String,
     addresses: BTreeMap<IpAddr, bool>,
+    sweeps: Sweeps,
 ) -> BTreeMap<(u64, IpAddr), NodeEvidence> {
     let mut addresses = Vec::from_iter(addresses);
     addresses.sort_by_key(|(_, is_quick)| *is_quick);
@@ -64,6 +77,7 @@ async fn probe_from(
         envelope: None,
         addresses: addresses.iter().map(|(ip, _)| ip.to_string()).collect(),
         quick: addresses.iter().filter(|(_, is_quick)| *is_quick).count() as u32,
+        holds_sweeps: sweeps == Sweeps::Wait,
     };
     let reply = cluster.diagnose_on(NodeId(id), request).await;
     let reply = reply

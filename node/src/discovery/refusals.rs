@@ -61,6 +61,7 @@ pub(super) async fn probe(
         ping: false,
         only_slow: true,
         quick: 0,
+        holds_sweeps: false,
         dscp: options.dscp,
         may_send: Box::new(|_| true),
     };

@@ -230,6 +230,17 @@ impl Rounds {
         self.round == Some(Round::Full)
     }
 
+    /// The end of the current pause, if the slow round runs or comes next. A router needs that pause to regain its errors.
+    pub(super) fn needs_errors_until(&self) -> Option<Duration> {
+        let has_slow_packets = |target: &Target| !target.packets(Round::Slow).is_empty();
+        let is_needed = match self.round? {
+            Round::First => false,
+            Round::Full => self.queue.is_empty() && self.targets.iter().any(has_slow_packets),
+            Round::Slow => true,
+        };
+        is_needed.then_some(self.next_at)
+    }
+
     pub(super) fn poll(&mut self, now: Duration, packet_interval: impl Fn(IpAddr) -> Duration) -> Step {
         if self.targets.iter().all(Target::has_answered) {
             return Step::Done;
@@ -380,6 +391,24 @@ mod tests {
             }
         }
         panic!("the diagnosis does not end");
+    }
+
+    #[test]
+    fn routers_errors_are_needed_from_the_end_of_the_full_round_and_only_for_an_unexplained_address() {
+        for (reply, expected) in [(Reply::Nothing, vec![10, 15]), (Reply::NoHost, Vec::new())] {
+            let peer = ([10, 1, 0, 1], 161).into();
+            let mut target = Target::new(peer, &[], &SnmpRequest::Get(Vec::new()), MIN_REQUEST_ID);
+            target.record(reply, None);
+            let mut rounds = Rounds::new(vec![target]);
+
+            let mut needed_until = Vec::new();
+            for second in 0..15 {
+                while let Step::Send(..) = rounds.poll(Duration::from_secs(second), |_| Duration::ZERO) {
+                    needed_until.extend(rounds.needs_errors_until().map(|until| until.as_secs()));
+                }
+            }
+            assert_eq!(needed_until, expected, "{reply:?}");
+        }
     }
 
     #[test]

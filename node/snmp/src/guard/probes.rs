@@ -294,7 +294,7 @@ impl EngineCore {
 
     /// When a sweep may have its next packet; `None` if that depends on another event.
     pub(crate) fn sweep_ready_at(&self, sweep: &ActiveSweep) -> Option<u64> {
-        let paced_at = sweep.pace.ready_at().max(sweep.held_until);
+        let paced_at = sweep.pace.ready_at().max(sweep.held_until).max(self.sweeps_held_until);
         if sweep.has_queued() || (sweep.held.is_some() && self.window_open()) {
             return Some(paced_at);
         }

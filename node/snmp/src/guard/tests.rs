@@ -28,6 +28,25 @@ fn node() -> RoutedSite {
 }
 
 #[test]
+fn held_sweeps_send_no_probe_and_then_find_every_printer_without_a_slowdown() {
+    let mut site = office();
+    site.begin("10.2.0.0/22", SweepPass::Both);
+    site.run(1);
+
+    let held_at = site.now;
+    site.core.hold_sweeps(secs(40), site.began + held_at);
+    site.begin("10.2.4.0/22", SweepPass::Single);
+    site.run(200);
+
+    // A path check has a port of its own.
+    let next_probe = site.sent.iter().find(|packet| packet.port == 0 && packet.at > held_at).unwrap();
+    assert_eq!((next_probe.at - held_at).as_secs(), 40);
+    assert!(site.core.sweeps.is_empty());
+    assert_eq!(site.found.len(), 32);
+    assert_eq!(site.causes, []);
+}
+
+#[test]
 #[ignore = "full tier"]
 fn search_of_a_working_network_keeps_its_rate_and_spends_little_on_checks() {
     for lost in [0, 80] {

@@ -79,6 +79,7 @@ async fn diagnose(
         ping: settings.discovery.ping,
         only_slow: false,
         quick: request.quick as usize,
+        holds_sweeps: request.holds_sweeps,
         dscp: settings.discovery.dscp,
         may_send: Box::new(move |ip| may_send(&cluster, ip)),
     };

@@ -163,7 +163,7 @@ fn admin_names_the_missing_printers_of_a_list_and_the_cause_of_each() -> Result<
     browser.inspect("compare-form");
     browser.upload("Spreadsheet", &file);
     browser.click("Compare");
-    read_the_causes(&browser)?;
+    read_the_causes(&browser, &cluster)?;
 
     let rows = cluster.list(&["coverage", "--compare", &file.display().to_string()])?;
     for ((line, row), (_, cause, _)) in (2..).zip(&rows).zip(MISSING) {
@@ -179,9 +179,12 @@ fn admin_names_the_missing_printers_of_a_list_and_the_cause_of_each() -> Result<
     cluster.finish()
 }
 
-fn read_the_causes(browser: &TestBrowser) -> Result<()> {
+fn read_the_causes(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.wait_for_text("10 rows: 1 found, 1 found elsewhere, 8 missing. 1 printer not on the list.");
     browser.inspect("compare-before-asking");
+
+    // The sweeps ask for the same router's ICMP errors.
+    cluster.quire("n1", &["sweep"])?.ok()?;
     browser.click("Ask the missing addresses now");
     browser.wait_for_text("Missing: SNMP is off");
     browser.wait_for_no_text("The nodes are asking");
