@@ -271,7 +271,10 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
     /// Explains silence by the credentials' scopes, if these leave the address out. No probe can say more then.
     fn with_missing_credential(&self, answer: AddressAnswer, zone: &str, ip: IpAddr) -> AddressAnswer {
         let scopes = self.settings.snmp.iter().map(|entry| &entry.scope);
-        let is_unexplained = matches!(answer.outcome, WhyOutcome::Silent | WhyOutcome::NeedsCredentials);
+        let is_unexplained = matches!(
+            answer.outcome,
+            WhyOutcome::Silent | WhyOutcome::NotSwept | WhyOutcome::NotAsked | WhyOutcome::NeedsCredentials
+        );
         if !is_unexplained
             || self.settings.snmp.is_empty()
             || SnmpScope::addresses_in_network(scopes, zone).contains(ip)
@@ -461,6 +464,28 @@ mod tests {
 
         assert_eq!(cause(Reply::NoHost, at.0 - 1), Some(WhyCause::SwitchedOff));
         assert_eq!((cause(Reply::NoHost, at.0 + 1), cause(Reply::Engine, at.0 - 1)), (None, None));
+    }
+
+    #[test]
+    fn address_without_a_credential_says_so_before_its_first_sweep_has_ended() {
+        let text = "[[snmp]]\nversion = '2c'\ncommunity = 'hush'\nsegments = ['10.1.0.0/25']\n";
+        let settings = Settings::parse(text).unwrap();
+        let mut tables = MemoryTables::default();
+        let row = UnitRow {
+            unit: "any:10.1.0.0/24".into(),
+            zone: ANY_ZONE.into(),
+            prefix: "10.1.0.0/24".into(),
+            node: 1,
+            ..UnitRow::default()
+        };
+        tables.change(|tables| tables.put(Table::Units, row.unit.as_bytes(), &row));
+
+        let lacks_credential = |host: u8| {
+            let found = answer(&tables, &settings, [10, 1, 0, host].into()).unwrap();
+            assert_eq!(found.outcome, WhyOutcome::NotSwept);
+            found.what.starts_with("No SNMP credential applies")
+        };
+        assert_eq!([7, 200].map(lacks_credential), [false, true]);
     }
 
     #[test]
