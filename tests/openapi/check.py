@@ -259,6 +259,7 @@ def order_supplies(admin):
     part = {key: first[key] for key in ("model", "index", "kind", "color") if key in first}
     admin.call("PUT /supplies/parts", 204, part | {"part_number": "TN-1"})
     assert admin.call("POST /supplies/packing-list", 200, body)[0]["items"][0]["part_number"] == "TN-1"
+    assert [line["quantity"] for line in admin.call("POST /supplies/part-sums", 200, body)] == [1]
 
 
 def notify(admin):
@@ -279,6 +280,8 @@ def notify(admin):
         request = {"site": admin.names["site"], "email": "a@example.com"}
         wait_for("a meter request", lambda: admin.call("POST /meter-requests", 200, request)["requests"])
         admin.call("DELETE /sites/{site}/meter-requests", 204)
+        this_month = {"month": time.strftime("%Y-%m", time.gmtime())}
+        assert admin.call("POST /billing/statement-mails", 200, this_month)["not_final"]
     admin.call("POST /destinations", 201, {"name": "Feed", "folder": "erp", "all_customers": True, "sends": "meters"})
     admin.call("POST /destinations/{destination}/send", 204, destination="Feed")
     admin.call("PUT /company/logo", 204, {"file": "iVBORw0KGgo="})
