@@ -103,7 +103,7 @@ fn edit_the_form(browser: &TestBrowser, cluster: &TestCluster) -> Result<String>
     user.fill("Authentication", "SHA-256");
     user.fill("Authentication password", "hush-typed");
     user.fill("Permitted by", "Ann");
-    browser.open_group("builtin-alerts");
+    browser.open_group("recipients");
     browser.click("Add “Low toner”");
     browser.fill("Webhooks", "http://127.0.0.1:9/hush-hook");
     browser.open_group("search");
@@ -276,7 +276,7 @@ fn edit_several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()
     browser.check(SITE, true);
     browser.check("Waiting", true);
     browser.click("Change the chosen sites");
-    browser.open_group("builtin-alerts");
+    browser.open_group("recipients");
     browser.click("Add “Paper jam”");
     browser.inspect("admin-settings-merge");
 
