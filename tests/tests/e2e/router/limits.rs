@@ -222,7 +222,7 @@ fn no_credential_leaves_its_scope_and_no_search_exceeds_its_hours_or_rate() -> R
     site.cluster.finish()
 }
 
-/// Asks about a silent address under each rule, all at once.
+/// Asks about a silent address under each rule. A node serves such requests one after the other.
 fn ask_why(lab: &RoutedLab, site: &CountedSite) -> Result<()> {
     let before = site.capture.count();
     let open = [host(OFFICE, 50), host(OFFICE, 200), host(LYON, 50)];
@@ -234,15 +234,11 @@ fn ask_why(lab: &RoutedLab, site: &CountedSite) -> Result<()> {
         lab.exec("n", &[&quire, "--data-dir", &data, "why", &address.to_string(), "--ask"])
     };
 
-    std::thread::scope(|scope| {
-        let asks = Vec::from_iter(open.map(|address| scope.spawn(move || ask(address))));
-
-        // The node refuses this request.
-        ask(host(ISLAND, 50))?;
-        asks.into_iter().try_for_each(|asking| asking.join().unwrap()?.ok().map(drop))
-    })?;
+    // The node refuses this request.
+    ask(host(ISLAND, 50))?;
 
     for address in open {
+        ask(address)?.ok()?;
         ensure!(
             !site.capture.since(before, |packet| packet.to == address).is_empty(),
             "{address} was not asked"
