@@ -26,7 +26,7 @@ pub(in crate::cli) async fn run(
         match node.post::<AddressAnswer>(&format!("api/v1/why/{address}/ask"), &()).await {
             Ok(_) => {
                 output::print_note(&format!(
-                    "The nodes are asking {address}, which takes up to half a minute."
+                    "The nodes are asking {address}, which takes about half a minute, or longer if other addresses come first."
                 ));
                 answer = await_answer(node, address).await?;
             }
