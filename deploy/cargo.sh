@@ -12,6 +12,8 @@ set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 arguments=" $* "
 
+# An optimised crate is compiled as one unit (Cargo.toml), which takes more memory.
+if [[ $arguments == *" --release "* || $arguments == *" --profile "* ]]; then export QUIRE_CRATE_MEGABYTES=6000; fi
 jobs=$("$root/deploy/jobs.sh")
 # With memory for only one large crate, small ones still fit beside it. Cargo compiles nothing again for another wrapper.
 if [[ $jobs == 1 && -z ${RUSTC_WRAPPER:-} ]]; then

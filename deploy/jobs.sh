@@ -10,8 +10,8 @@
 # Tests name a replacement for / in QUIRE_SYSTEM_ROOT.
 set -euo pipefail
 system=${QUIRE_SYSTEM_ROOT:-}
-# rustc takes up to this much for each of the largest crates, and for any other.
-large_megabytes=2400
+# rustc takes up to this much for each of the largest crates, and for any other. cargo.sh raises the first for optimised builds.
+large_megabytes=${QUIRE_CRATE_MEGABYTES:-2400}
 small_megabytes=1000
 
 # The user's own choice, in Cargo's order of precedence.

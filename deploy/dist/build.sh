@@ -13,7 +13,7 @@ if [ ! -e target/release/quire ]; then
     # Only a warning, because swap space also serves.
     megabytes=$(deploy/jobs.sh --megabytes)
     [ "${megabytes:-6000}" -ge 6000 ] ||
-        echo "dist: warning: compiling RocksDB takes 6 GB of memory, and $megabytes MB are available. Add memory or swap space" >&2
+        echo "dist: warning: compiling takes 6 GB of memory, and $megabytes MB are available. Add memory or swap space" >&2
 fi
 
 deploy/setup.sh dist

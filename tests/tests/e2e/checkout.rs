@@ -27,9 +27,9 @@ fn checkout_with_autocrlf_keeps_scripts_migrations_and_fixtures_unchanged() -> R
     Ok(())
 }
 
-/// What a script in `deploy/` prints on eight cores with 16 GB available, these further files, and these variables.
+/// What a command of `deploy/` prints on eight cores with 16 GB available, these further files, and these variables.
 /// Files in `bin/` are programs.
-fn run_on_fake_system(script: &str, files: &[(&str, &str)], variables: &[&str]) -> Result<String> {
+fn run_on_fake_system(command: &[&str], files: &[(&str, &str)], variables: &[&str]) -> Result<String> {
     let root = tempfile::tempdir()?;
     for (name, text) in [("proc/meminfo", "MemAvailable:   16777216 kB")].iter().chain(files) {
         let file = root.path().join(name);
@@ -41,16 +41,24 @@ fn run_on_fake_system(script: &str, files: &[(&str, &str)], variables: &[&str]) 
     let root = root.path().display().to_string();
     let system = format!("QUIRE_SYSTEM_ROOT={root}");
     let home = format!("HOME={root}/home");
-    let script = format!("{WORKSPACE}/deploy/{script}");
+    let script = format!("{WORKSPACE}/deploy/{}", command[0]);
     let path = format!("PATH={root}/bin:/usr/bin:/bin");
     // `nproc` prints OMP_NUM_THREADS.
     let environment = ["-i", "-C", &root, &path, "OMP_NUM_THREADS=8", &system, &home];
-    let line = [&environment, variables, &[&script]].concat();
+    let line = [&environment, variables, &[&script], &command[1..]].concat();
     Ok(run(Path::new("env"), &line, COMMAND_TIMEOUT)?.ok()?.trim().to_owned())
 }
 
 fn jobs(files: &[(&str, &str)], variables: &[&str]) -> Result<u32> {
-    Ok(run_on_fake_system("jobs.sh", files, variables)?.parse()?)
+    Ok(run_on_fake_system(&["jobs.sh"], files, variables)?.parse()?)
+}
+
+/// The jobs and the wrapper with which a command starts Cargo, if so much memory is available.
+fn compilers(command: &[&str], megabytes: u32, variables: &[&str]) -> Result<String> {
+    let memory = format!("MemAvailable: {} kB", megabytes * 1024);
+    let cargo = "#!/bin/sh\necho $CARGO_BUILD_JOBS ${RUSTC_WRAPPER##*/}";
+    let files = [("proc/meminfo", memory.as_str()), ("bin/cargo", cargo), ("bin/rustc", "#!/bin/sh")];
+    run_on_fake_system(command, &files, &[&["ROCKSDB_LIB_DIR=/unused"], variables].concat())
 }
 
 #[test]
@@ -89,12 +97,7 @@ fn build_jobs_that_the_user_sets_are_kept() -> Result<()> {
 
 #[test]
 fn build_with_memory_for_one_large_crate_compiles_small_ones_beside_it() -> Result<()> {
-    let build = |megabytes: u32, variables: &[&str]| {
-        let memory = format!("MemAvailable: {} kB", megabytes * 1024);
-        let cargo = "#!/bin/sh\necho $CARGO_BUILD_JOBS ${RUSTC_WRAPPER##*/}";
-        let files = [("proc/meminfo", memory.as_str()), ("bin/cargo", cargo)];
-        run_on_fake_system("cargo.sh", &files, &[&["ROCKSDB_LIB_DIR=/unused"], variables].concat())
-    };
+    let build = |megabytes, variables: &[&str]| compilers(&["cargo.sh"], megabytes, variables);
 
     assert_eq!(build(3000, &[])?, "1");
     assert_eq!(build(3500, &[])?, "2 rustc-wrapper.sh", "what a VM with 4 GB has available");
@@ -103,5 +106,15 @@ fn build_with_memory_for_one_large_crate_compiles_small_ones_beside_it() -> Resu
     assert_eq!(build(4096, &["OMP_NUM_THREADS=1"])?, "1");
     assert_eq!(build(4096, &["CARGO_BUILD_JOBS=1"])?, "1");
     assert_eq!(build(4096, &["RUSTC_WRAPPER=sccache"])?, "1 sccache");
+    Ok(())
+}
+
+#[test]
+fn release_build_reserves_more_memory_for_a_large_crate() -> Result<()> {
+    let release = |megabytes| compilers(&["cargo.sh", "build", "--release"], megabytes, &[]);
+
+    assert_eq!(release(6144)?, "1");
+    assert_eq!(release(8192)?, "3 rustc-wrapper.sh");
+    assert_eq!(release(16384)?, "2");
     Ok(())
 }
