@@ -75,11 +75,12 @@ impl ClusterCase {
         }
     }
 
-    /// The settings with which the nodes together may send `total` packets a second.
+    /// The settings with which the nodes together may send `total` packets a second, or more if a setting would be below the default.
     fn rate(self, total: u32) -> SearchRate {
         match self {
             ClusterCase::ThreePerNode | ClusterCase::SixPerNode => {
-                SearchRate { total, setting: total / self.nodes(), per: "node" }
+                let setting = (total / self.nodes()).max(DEFAULT_RATE as u32);
+                SearchRate { total: setting * self.nodes(), setting, per: "node" }
             }
             _ => SearchRate::shared(total),
         }
@@ -189,7 +190,10 @@ pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
 
         let is_drawn = !is_segmented && matches!(credentials, CredentialCase::One | CredentialCase::Twelve);
         if let Some(last) = samples.last().filter(|_| is_drawn) {
-            let minutes = rate.default_minutes(last.packets / f64::from(rate.total));
+            // Scaling multiplies the waits too, so only the clock of an unscaled run is exact.
+            let is_scaled = f64::from(rate.setting) > DEFAULT_RATE;
+            let seconds = if is_scaled { last.packets / f64::from(rate.total) } else { last.seconds };
+            let minutes = rate.default_minutes(seconds);
             times.push(plot::ClusterTime {
                 nodes: case.nodes(),
                 is_rate_per_node: rate.per == "node",
