@@ -1,4 +1,4 @@
-# A tag such as v0.10.0 builds the packages, the image and their checksums, and attaches them to a draft release.
+# A tag such as v0.11.0 builds the packages, the image and their checksums, and attaches them to a draft release.
 # The publisher's keys stay out of CI: docs/development.md says how to sign and publish the draft.
 name: Release
 
