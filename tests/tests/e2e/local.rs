@@ -100,6 +100,7 @@ fn fake_usb_bus(folder: &Path) -> Result<PathBuf> {
     let bus = folder.join("bus");
     let files = [
         ("1-2:1.0/bInterfaceClass", "07"),
+        ("1-2/idVendor", "03f0"),
         ("1-2/manufacturer", "Hewlett-Packard"),
         ("1-2/product", "LaserJet P2015 Series"),
         ("1-2/serial", "00CNCJP12345"),

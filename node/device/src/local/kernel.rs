@@ -136,11 +136,13 @@ fn usb_device(bus: &Path, name: &str, names: &[String]) -> Option<PortDevice> {
         read_text(&bus.join(name).join(file)).filter(|value| text::is_decoded(value)).unwrap_or_default()
     };
     let usb = UsbStrings {
-        vendor_id: string("idVendor"),
         product_id: string("idProduct"),
         manufacturer: string("manufacturer"),
         product: string("product"),
         serial: string("serial"),
+        // The kernel removes this file before the strings of an unplugged device, so it is read last. A part of the strings
+        // would look like another printer.
+        vendor_id: read_text(&bus.join(name).join("idVendor"))?,
     };
     let port = format!("usb:{name}");
     let id = of_interfaces("ieee1284_id").into_iter().next().unwrap_or_default();

@@ -31,6 +31,21 @@ fn write(path: &Path, text: &str) {
 }
 
 #[tokio::test]
+async fn printer_that_is_unplugged_while_its_files_are_read_is_no_new_device() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path().join("root");
+    let usb = root.join("sys/bus/usb/devices");
+
+    // The files that a scan has read before the kernel removes them all.
+    write(&usb.join("1-1:1.0/bInterfaceClass"), "07\n");
+    write(&usb.join("1-1/manufacturer"), "Kyocera\n");
+
+    let found = find_once(&LocalSources { root, ..empty_sources(folder.path()) }).await;
+
+    assert_eq!(found.len(), 0);
+}
+
+#[tokio::test]
 async fn kernel_files_yield_usb_and_parallel_printers_but_no_other_devices() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("root");
@@ -60,6 +75,10 @@ async fn kernel_files_yield_usb_and_parallel_printers_but_no_other_devices() {
     // A keyboard.
     write(&usb.join("3-1:1.0/bInterfaceClass"), "03\n");
     write(&usb.join("3-1/product"), "Keyboard\n");
+
+    for (device, vendor) in [("1-2", "04b8"), ("1-4", "04b8"), ("2-1", "04f9"), ("3-1", "046d")] {
+        write(&usb.join(device).join("idVendor"), vendor);
+    }
 
     let port = root.join("proc/sys/dev/parport/parport0/autoprobe");
     write(&port, "CLASS:PRINTER;\nMODEL:HP LaserJet 4;\nMANUFACTURER:Hewlett-Packard;\nDESCRIPTION:;\n");
@@ -459,6 +478,7 @@ async fn real_cups_yields_only_the_queues_of_attached_printers() {
     {
         let usb = root.join("sys/bus/usb/devices");
         write(&usb.join(format!("{port}:1.0/bInterfaceClass")), "07\n");
+        write(&usb.join(port).join("idVendor"), "03f0\n");
         write(&usb.join(port).join("product"), model);
         write(&usb.join(port).join("serial"), serial);
     }

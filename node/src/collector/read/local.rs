@@ -204,6 +204,7 @@ mod tests {
         }
 
         std::fs::write(interface.join("bInterfaceClass"), "07\n").unwrap();
+        std::fs::write(usb.join(port).join("idVendor"), "03f0\n").unwrap();
         std::fs::write(usb.join(port).join("product"), "HP LaserJet\n").unwrap();
         std::fs::write(usb.join(port).join("serial"), serial).unwrap();
     }
