@@ -462,13 +462,17 @@ fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() ->
     cluster.apply(&format!("{wide}{placement}"))?;
     await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", Some(2)), (3, "n3", Some(0))])?;
 
-    let printed = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
-    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "others come first")] {
-        ensure!(
-            printed.lines().any(|line| line.contains(node) && line.contains(verdict)),
-            "{node}: {printed}"
-        );
-    }
+    // Until n3 has probed the printers that were just found, more of them have answered other nodes.
+    wait("the nodes' verdicts", LAB_TIMEOUT, || {
+        let printed = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
+        for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "others come first")] {
+            ensure!(
+                printed.lines().any(|line| line.contains(node) && line.contains(verdict)),
+                "{node}: {printed}"
+            );
+        }
+        Ok(())
+    })?;
     cluster.finish()
 }
 
