@@ -10,6 +10,9 @@
 //! | no | no | an outage | the search stalls, if several hosts are silent |
 //! | no | yes | a local failure | only the silence nearby waits; a lone host is forgotten |
 //!
+//! A gateway answers by ICMP, and its errors for the search's own probes can use up its limit for that. A miss of a closed port
+//! therefore proves a failure only in a *quiet* moment, without such errors.
+//!
 //! A group that is down for a *known cause* ([`super::SearchPolicy::silent_ranges`]) is forgotten, so nothing waits for it. The
 //! exception is a group that falls silent during the search while no other answers, because the search may have caused that.
 //! A forgotten group may be kept in `lost_groups`, so that the silence beside it is not taken for absence.
@@ -30,6 +33,8 @@ pub(crate) const MAX_CHECK_PORTS: u64 = 64;
 
 /// The time between two rounds of a group. Linux sends one port unreachable a second.
 const ROUND_INTERVAL: u64 = 1_200 * MILLISECOND;
+/// After this time without an ICMP error, a router may send one again.
+const QUIET_TIME: u64 = 2 * SECOND;
 const MIN_CHECK_TIMEOUT: u64 = 500 * MILLISECOND;
 const MAX_CHECK_TIMEOUT: u64 = 3 * SECOND;
 /// A round ends if no probe has needed it for this long.
@@ -82,12 +87,19 @@ pub(crate) struct CheckPacket {
     pub(crate) peer: SocketAddr,
 }
 
+enum CheckPurpose {
+    NewSession,
+    OpenSession,
+    /// The host is in no group, and returns to its own if it answers.
+    Return(Canary),
+}
+
 /// A check that has had no answer yet.
 struct SentCheck {
     key: RangeKey,
     peer: SocketAddr,
     sent_at: u64,
-    is_in_open_session: bool,
+    purpose: CheckPurpose,
 }
 
 /// The checks of one group since its last answer.
@@ -103,8 +115,8 @@ struct CheckRound {
     /// Misses after another group has answered.
     local_misses: u32,
     open_answers: u32,
-    /// The value of `sent` at the last check in the open session.
-    sent_at_open_check: u32,
+    /// When each host got its first check that no ICMP limit can explain: one in a quiet moment, or one that was refused.
+    conclusive_at: BTreeMap<SocketAddr, u64>,
     /// A check in the open session waits for the end of its host's request.
     is_open_check_deferred: bool,
     /// A router has answered a check with an error.
@@ -137,6 +149,8 @@ pub(super) struct PathMonitor {
     queued: VecDeque<(RangeKey, bool)>,
     /// The lost groups whose check waits for the rate limit.
     queued_lost: Vec<RangeKey>,
+    /// The agents that seem to have left their group, and whose last check waits for the rate limit.
+    queued_absent: Vec<(RangeKey, Canary)>,
     /// By port number; at most [`MAX_CHECK_PORTS`].
     sent: BTreeMap<u64, SentCheck>,
     last_port: u64,
@@ -149,7 +163,7 @@ pub(super) struct PathMonitor {
     written_off: BTreeSet<RangeKey>,
     /// When the first probe was sent since the search was last idle.
     search_began_at: Option<u64>,
-    /// When a probe last caused an ICMP error.
+    /// When a probe last caused an ICMP error, or a router refused a check.
     pub(super) icmp_at: Option<u64>,
     /// When the first canary was found.
     pub(super) first_heard_at: Option<u64>,
@@ -307,11 +321,16 @@ impl PathMonitor {
         self.rounds.clear();
         self.queued.clear();
         self.queued_lost.clear();
+        self.queued_absent.clear();
         self.sent.clear();
         self.search_began_at = None;
         self.stall = None;
         self.canaries.groups.values_mut().for_each(|group| group.open_session = None);
         self.canaries.remove_expired(now);
+    }
+
+    fn is_quiet_since(&self, since: u64) -> bool {
+        self.icmp_at.is_none_or(|at| at + QUIET_TIME <= since)
     }
 
     fn has_answer_since(&self, class: PathClass, since: u64) -> bool {
@@ -451,9 +470,6 @@ impl PathMonitor {
 
         round.due_at = u64::MAX;
         self.queued.push_back((key, false));
-        if is_urgent && round.down_at.is_some() {
-            self.queued.push_back((key, true));
-        }
     }
 
     /// The rounds that are down, and after whose failure no other group has answered.
@@ -537,7 +553,7 @@ impl PathMonitor {
     }
 
     pub(super) fn has_queued(&self) -> bool {
-        !self.queued.is_empty() || !self.queued_lost.is_empty()
+        !(self.queued.is_empty() && self.queued_lost.is_empty() && self.queued_absent.is_empty())
     }
 
     /// The next check, which counts as sent, and how its host is asked. Hosts with a request in flight are passed over.
@@ -547,38 +563,53 @@ impl PathMonitor {
         now: u64,
     ) -> Option<(CheckPacket, CanaryKind)> {
         while let Some((key, is_in_open_session)) = self.queued.pop_front() {
-            let check = if is_in_open_session {
-                self.check_in_open_session(key).filter(|(packet, kind)| {
-                    self.admit_open_check(key, kind.is_agent() && is_busy(packet.peer))
-                })
-            } else {
-                self.new_check(key, &is_busy, now)
+            let (check, purpose) = match is_in_open_session {
+                true => (self.check_in_open_session(key, &is_busy), CheckPurpose::OpenSession),
+                false => (self.new_check(key, &is_busy, now), CheckPurpose::NewSession),
             };
             let Some((packet, _)) = &check else { continue };
 
-            self.record_check(
-                packet.port,
-                SentCheck { key, peer: packet.peer, sent_at: now, is_in_open_session },
-            );
+            self.record_check(packet.port, SentCheck { key, peer: packet.peer, sent_at: now, purpose });
             return check;
         }
 
+        let (key, host) = self.next_host_without_group(is_busy, now)?;
+        self.last_port += 1;
+        let packet = CheckPacket { port: self.last_port, peer: host.peer };
+        let kind = host.kind.clone();
+
+        let purpose = CheckPurpose::Return(host);
+        self.record_check(packet.port, SentCheck { key, peer: packet.peer, sent_at: now, purpose });
+        Some((packet, kind))
+    }
+
+    fn next_host_without_group(
+        &mut self,
+        is_busy: impl Fn(SocketAddr) -> bool,
+        now: u64,
+    ) -> Option<(RangeKey, Canary)> {
         let spares_agents = self.canaries.spares_agents;
         let may_ask = |host: &Canary| !(is_busy(host.peer) || spares_agents && host.kind.is_agent());
-        while let Some(key) = self.queued_lost.pop() {
-            let Some(Canary { peer, kind, .. }) = self.canaries.lost.next_host(key, may_ask, now).cloned()
-            else {
-                continue;
-            };
 
-            self.last_port += 1;
-            self.record_check(
-                self.last_port,
-                SentCheck { key, peer, sent_at: now, is_in_open_session: false },
-            );
-            return Some((CheckPacket { port: self.last_port, peer }, kind));
+        // The answer to a busy agent's request makes it a canary again.
+        self.queued_absent.retain(|(_, host)| may_ask(host));
+        if let Some(absent) = self.queued_absent.pop() {
+            return Some(absent);
+        }
+
+        while let Some(key) = self.queued_lost.pop() {
+            if let Some(host) = self.canaries.lost.next_host(key, may_ask, now) {
+                return Some((key, host.clone()));
+            }
         }
         None
+    }
+
+    /// Forgets the hosts that may no longer be asked.
+    pub(super) fn retain_hosts(&mut self, is_kept: impl Fn(&Canary) -> bool) {
+        self.canaries.retain(&is_kept);
+        self.queued_absent.retain(|(_, host)| is_kept(host));
+        self.sent.retain(|_, check| !matches!(&check.purpose, CheckPurpose::Return(host) if !is_kept(host)));
     }
 
     fn record_check(&mut self, port: u64, check: SentCheck) {
@@ -586,24 +617,20 @@ impl PathMonitor {
         self.sent.retain(|port, _| port + MAX_CHECK_PORTS > self.last_port);
     }
 
-    fn check_in_open_session(&self, key: RangeKey) -> Option<(CheckPacket, CanaryKind)> {
+    fn check_in_open_session(
+        &mut self,
+        key: RangeKey,
+        is_busy: impl Fn(SocketAddr) -> bool,
+    ) -> Option<(CheckPacket, CanaryKind)> {
         let (peer, port) = self.canaries.groups.get(&key)?.open_session?;
         let host = self.canaries.usable(key).find(|host| host.peer == peer)?;
-        let is_open = port + MAX_CHECK_PORTS > self.last_port;
-        (is_open && self.is_down(key)).then(|| (CheckPacket { port, peer }, host.kind.clone()))
-    }
-
-    /// Whether a check in the open session is sent now. At most one follows each check in a new session, so that the two
-    /// take turns at a lone host.
-    fn admit_open_check(&mut self, key: RangeKey, is_host_busy: bool) -> bool {
-        let round = self.rounds.get_mut(&key).filter(|round| round.sent_at_open_check < round.sent);
-        let Some(round) = round else { return false };
-
-        round.is_open_check_deferred = is_host_busy;
-        if !is_host_busy {
-            round.sent_at_open_check = round.sent;
+        let round = self.rounds.get_mut(&key).filter(|round| round.down_at.is_some())?;
+        if port + MAX_CHECK_PORTS <= self.last_port {
+            return None;
         }
-        !is_host_busy
+
+        round.is_open_check_deferred = host.kind.is_agent() && is_busy(peer);
+        (!round.is_open_check_deferred).then(|| (CheckPacket { port, peer }, host.kind.clone()))
     }
 
     fn new_check(
@@ -612,13 +639,34 @@ impl PathMonitor {
         is_busy: impl Fn(SocketAddr) -> bool,
         now: u64,
     ) -> Option<(CheckPacket, CanaryKind)> {
+        let is_quiet = self.is_quiet_since(now);
         let round = self.rounds.get_mut(&key)?;
         round.due_at = now;
 
+        // A group that is down first asks the host of its open session. A quiet moment goes to a closed port that has had none.
+        let open_host = self.canaries.groups.get(&key)?.open_session.map(|(host, _)| host);
+        let goes_first = |host: &Canary| match round.sent {
+            ..MISSES_UNTIL_DOWN => false,
+            MISSES_UNTIL_DOWN => open_host == Some(host.peer),
+            _ => is_quiet && !host.kind.is_agent() && !round.conclusive_at.contains_key(&host.peer),
+        };
+
         // Printers are spared until another host has missed. Hosts of one kind take turns.
         let prefers_agents = round.sent > 0;
-        let rank = |host: &&Canary| (host.unanswered, host.kind.is_agent() != prefers_agents, host.heard_at);
+        let rank = |host: &&Canary| {
+            (!goes_first(host), host.unanswered, host.kind.is_agent() != prefers_agents, host.heard_at)
+        };
         let peer = self.canaries.usable(key).filter(|host| !is_busy(host.peer)).min_by_key(rank)?.peer;
+        if is_quiet {
+            round.conclusive_at.entry(peer).or_insert(now);
+        }
+
+        // Only a host's own miss gives its answer in the open session a meaning. Asked more often there, a gateway would also
+        // spend all its ICMP on that session.
+        if (MISSES_UNTIL_DOWN..QUICK_CHECKS).contains(&round.sent) && open_host == Some(peer) {
+            self.queued.push_front((key, true));
+        }
+
         let host = self.canaries.host_mut(key, peer)?;
         host.unanswered += 1;
 
@@ -636,7 +684,9 @@ impl PathMonitor {
     /// Records a router's error in reply to a check.
     pub(super) fn on_refusal(&mut self, port: u64, now: u64) {
         let Some(check) = self.sent.remove(&port) else { return };
+        self.icmp_at = Some(now);
         let Some(round) = self.rounds.get_mut(&check.key) else { return };
+        round.conclusive_at.entry(check.peer).or_insert(check.sent_at);
 
         // A failed ARP ends all checks that wait for it, the oldest first. So only the first error's delay shows its cause.
         let is_first = !std::mem::replace(&mut round.is_refused, true);
@@ -652,20 +702,25 @@ impl PathMonitor {
 
     /// Records a canary's answer to a check.
     pub(super) fn on_answer(&mut self, port: u64, now: u64) {
-        let Some(SentCheck { key, peer, sent_at, is_in_open_session }) = self.sent.remove(&port) else {
-            return;
+        let Some(SentCheck { key, peer, sent_at, purpose }) = self.sent.remove(&port) else { return };
+
+        // A group may have been lost while its check was under way.
+        let returning = match &purpose {
+            CheckPurpose::Return(host) => Some(host),
+            _ => self.canaries.lost.hosts(key).iter().find(|host| host.peer == peer),
         };
-        if let Some(host) = self.canaries.lost.hosts(key).iter().find(|host| host.peer == peer) {
+        if let Some(host) = returning {
             return self.add_canary(key, Canary { heard_at: now, unanswered: 0, ..host.clone() });
         }
 
         let Some(host) = self.canaries.host_mut(key, peer) else { return };
         let was_awake = now < host.heard_at + 2 * MIN_OUTAGE;
+        let is_closed_port = !host.kind.is_agent();
         host.unanswered = 0;
         host.heard_at = now;
         host.rtt = now.saturating_sub(sent_at);
 
-        if is_in_open_session {
+        if matches!(purpose, CheckPurpose::OpenSession) {
             self.rounds.entry(key).and_modify(|round| round.open_answers += 1);
             return;
         }
@@ -673,7 +728,13 @@ impl PathMonitor {
         let round = self.rounds.remove(&key).unwrap_or_default();
         self.queued.retain(|(queued, _)| *queued != key);
         if round.down_at.is_some() {
-            self.recover(key, &round, was_awake, now);
+            self.recovered_at = now;
+            self.canaries.groups.entry(key).and_modify(|group| group.discard_before = now);
+
+            match is_closed_port && self.is_explained_by_icmp_limit(&round, peer, sent_at) {
+                true => self.recover_from_icmp_limit(key, now),
+                false => self.recover(key, &round, was_awake, now),
+            }
         }
 
         let latest = self.confirmed_at.entry(key.class).or_default();
@@ -688,11 +749,28 @@ impl PathMonitor {
         self.update_stall(now);
     }
 
-    /// Handles the first answer of a group that was down.
-    fn recover(&mut self, key: RangeKey, round: &CheckRound, was_awake: bool, now: u64) {
-        self.recovered_at = now;
-        self.canaries.groups.entry(key).and_modify(|group| group.discard_before = now);
+    /// Whether a closed port that has answered a check of `sent_at` missed the earlier ones only beside other ICMP errors.
+    fn is_explained_by_icmp_limit(&self, round: &CheckRound, peer: SocketAddr, sent_at: u64) -> bool {
+        let has_other_icmp = !self.is_quiet_since(round.first_sent_at);
+        let has_conclusive_miss = round.conclusive_at.get(&peer).is_some_and(|at| *at < sent_at);
+        has_other_icmp && !has_conclusive_miss && round.open_answers < OPEN_ANSWERS_TO_STALL
+    }
 
+    /// Ends a round without a failure of the path. Its silent agents have probably left, and would make every later miss
+    /// of the gateway look like an outage. They get one more check, now that the path is known to work.
+    fn recover_from_icmp_limit(&mut self, key: RangeKey, now: u64) {
+        if let Some(group) = self.canaries.groups.get_mut(&key) {
+            let absent = group.hosts.extract_if(.., |host| host.kind.is_agent() && host.unanswered > 0);
+            self.queued_absent.extend(absent.map(|host| (key, host)));
+        }
+
+        if self.stalling_failure(now).is_none() && self.stall.take().is_some_and(|stall| stall.is_lasting) {
+            self.discard_before = now;
+        }
+    }
+
+    /// Handles the first answer of a group whose path has failed.
+    fn recover(&mut self, key: RangeKey, round: &CheckRound, was_awake: bool, now: u64) {
         if let Some(stall) = self.stall.filter(|stall| stall.is_lasting) {
             self.resume_after(stall.failure, now);
         } else if round.open_answers >= OPEN_ANSWERS_TO_PROVE {

@@ -227,9 +227,9 @@ impl EngineCore {
     }
 
     pub(crate) fn remove_forbidden_canaries(&mut self) {
-        let mut canaries = std::mem::take(&mut self.guard.paths.canaries);
-        canaries.retain(|host| self.may_ask(host.peer.ip(), &host.kind));
-        self.guard.paths.canaries = canaries;
+        let mut paths = std::mem::take(&mut self.guard.paths);
+        paths.retain_hosts(|host| self.may_ask(host.peer.ip(), &host.kind));
+        self.guard.paths = paths;
         self.publish_lost_ranges();
     }
 

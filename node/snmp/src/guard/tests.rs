@@ -1,6 +1,7 @@
 //! Tests of searches behind routers and firewalls, in virtual time.
 
 mod branch_outage;
+mod icmp_limit;
 mod lab;
 mod network_limits;
 mod rounds;

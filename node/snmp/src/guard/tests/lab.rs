@@ -194,7 +194,11 @@ impl RoutedSite {
     }
 
     pub(super) fn run(&mut self, seconds: u64) {
-        let until = self.now + secs(seconds);
+        self.run_for(secs(seconds));
+    }
+
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let until = self.now + time;
         while self.now < until {
             // A sweep's end takes a second call.
             self.transmit();
