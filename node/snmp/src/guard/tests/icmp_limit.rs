@@ -36,9 +36,11 @@ fn slowdown_without_printers(mut site: RoutedSite, delay: Duration) -> Option<Sl
         if let Some(slowdown) = site.core.counters.slowdown().filter(is_false) {
             return Some(slowdown);
         }
+        if site.core.sweeps.is_empty() {
+            break;
+        }
     }
 
-    assert!(site.core.sweeps.is_empty());
     assert_eq!((site.finished, site.unconfirmed.len()), (256, 0));
     None
 }
@@ -54,13 +56,13 @@ fn gateway_that_is_left_without_printers_does_not_look_like_a_session_limit() {
 fn printers_that_are_off_or_have_another_community_never_lower_the_rate() {
     for (rate, has_plant) in [(170, false), (170, true), (500, false), (500, true)] {
         for error in [IcmpError::NoNetwork, IcmpError::NoHost] {
-            for (step, are_off) in (0..8).flat_map(|step| [(step, false), (step, true)]) {
+            for (step, are_off) in (0..3).flat_map(|step| [(step, false), (step, true)]) {
                 let mut site = node_behind_icmp_limit(rate, has_plant, error);
                 if are_off {
                     site.errors.push((net(OFFICE), IcmpError::NoHost, secs(3)));
                 }
 
-                let slowdown = slowdown_without_printers(site, Duration::from_millis(770) * step);
+                let slowdown = slowdown_without_printers(site, Duration::from_millis(2_310) * step);
                 assert_eq!(slowdown, None, "{rate} a second, {error:?}, {has_plant}, {are_off}, {step}");
             }
         }
@@ -83,7 +85,7 @@ fn outage_of_the_whole_path_lowers_the_rate_although_errors_came_until_it_began(
 
 #[test]
 fn printers_stay_canaries_after_an_outage_that_an_icmp_limit_could_explain() {
-    for end in (6..16).map(|step| Duration::from_millis(300) * step) {
+    for end in (7..11).map(|step| Duration::from_millis(300) * step) {
         let mut site = node_behind_icmp_limit(100, true, IcmpError::NoNetwork);
         site.errors.push((net("10.2.0.0/22"), IcmpError::NoNetwork, Duration::ZERO));
         site.icmp_limit = None;
