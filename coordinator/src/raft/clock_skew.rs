@@ -36,6 +36,10 @@ pub struct PeerClocks {
     web_admin_origin: Option<i64>,
     /// The origin of this machine's wall clock when it last agreed with the Web Admin's.
     confirmed_origin: Option<i64>,
+    /// The origin of this machine's wall clock at the latest comparison.
+    compared_origin: Option<i64>,
+    /// The monotonic time of the latest comparison that found this machine's wall clock set.
+    own_step_seen_at: Millis,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +84,22 @@ impl PeerClocks {
 
     /// The nodes whose clocks are wrong, and by how many milliseconds each is ahead. `me` is the calling
     /// node, whose wall clock shows `at_ms` at monotonic time `now`.
-    pub fn skewed_nodes(&self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
+    ///
+    /// After a step of that clock, none is wrong until the members have reported again: a host that resumes its VMs steps
+    /// all their clocks at once.
+    pub fn skewed_nodes(&mut self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
         let own = signed_diff(at_ms.0, now.0);
+        if self.compared_origin.replace(own).is_some_and(|before| before.abs_diff(own) > SKEW_TOLERANCE_MS) {
+            self.own_step_seen_at = now;
+        }
+
+        if self.fresh_clocks(now).any(|(_, clock)| clock.reported_at < self.own_step_seen_at) {
+            return BTreeMap::new();
+        }
+        self.skews_from_median(me, own, now)
+    }
+
+    fn skews_from_median(&self, me: NodeId, own: i64, now: Millis) -> BTreeMap<NodeId, i64> {
         let mut origins: BTreeMap<NodeId, i64> = self.fresh_origins(now).collect();
         origins.insert(me, own);
 
@@ -107,7 +125,7 @@ impl PeerClocks {
         }
 
         let ahead_ms = if self.fresh_origins(now).count() >= 2 {
-            self.skewed_nodes(me, at_ms, now).get(&me).copied().unwrap_or(0)
+            self.skews_from_median(me, own, now).get(&me).copied().unwrap_or(0)
         } else {
             let before_jump_back = self.confirmed_origin.filter(|confirmed| *confirmed > own);
             let mut others = self.fresh_origins(now).map(|(_, origin)| origin).chain(before_jump_back);
@@ -128,12 +146,15 @@ impl PeerClocks {
         self.web_admin_origin.map_or(0, |origin| significant_skew(origin.saturating_sub(own)))
     }
 
-    /// The origins of the members that have reported their time recently.
-    fn fresh_origins(&self, now: Millis) -> impl Iterator<Item = (NodeId, i64)> {
+    /// The members that have reported their time recently.
+    fn fresh_clocks(&self, now: Millis) -> impl Iterator<Item = (&NodeId, &MemberClock)> {
         self.members
             .iter()
             .filter(move |(_, clock)| now.0.saturating_sub(clock.reported_at.0) < MAX_REPORT_AGE_MS)
-            .map(|(node, clock)| (*node, clock.origin))
+    }
+
+    fn fresh_origins(&self, now: Millis) -> impl Iterator<Item = (NodeId, i64)> {
+        self.fresh_clocks(now).map(|(node, clock)| (*node, clock.origin))
     }
 
     fn agrees_with_web_admin(&self, origin: i64) -> bool {

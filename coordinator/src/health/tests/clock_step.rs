@@ -80,14 +80,22 @@ fn leader_whose_clock_alone_steps_by_over_a_minute_hands_over() {
 }
 
 #[test]
-fn leader_hands_over_after_a_step_of_all_clocks_only_if_it_compares_them_before_the_next_replies() {
+fn leader_stays_after_a_step_of_all_clocks_also_if_it_compares_them_before_the_next_replies() {
     let mut site = ClockFixture::new();
     site.step_all_clocks(HOUR_MS);
     site.assert_no_handover();
 
     site.step_all_clocks(HOUR_MS);
-    assert_eq!(site.compare_clocks(), Some((HandoverReason::WrongClock, vec![2, 3, 4])));
-
-    // The next replies show that the clocks agree.
+    assert_eq!([site.compare_clocks(), site.compare_clocks()], [None, None]);
     site.assert_no_handover();
+}
+
+#[test]
+fn leader_whose_clock_steps_between_two_replies_hands_over_after_the_second() {
+    let mut site = ClockFixture::new();
+    site.own_step_ms = HOUR_MS;
+    assert_eq!(site.compare_clocks(), None);
+
+    site.receive_replies();
+    assert_eq!(site.compare_clocks(), Some((HandoverReason::WrongClock, vec![2, 3, 4])));
 }

@@ -209,7 +209,7 @@ impl RaftTiming {
     pub fn wrong_clocks(&self, me: NodeId) -> (BTreeMap<NodeId, i64>, i64) {
         let wall_time = clock::now();
         let now = self.now();
-        let clocks = self.clocks();
+        let mut clocks = self.clocks();
         (clocks.skewed_nodes(me, wall_time, now), clocks.web_admin_off_ms(wall_time, now))
     }
 

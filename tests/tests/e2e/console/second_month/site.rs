@@ -19,7 +19,7 @@ use tempfile::TempDir;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const FIRST_HOST: usize = 10;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(400);
-/// The clock's steps are rare, because a leader that meets one while it compares the clocks hands over, and ends its probes.
+/// The reads and probes that follow a step of the clock take real time.
 const STEP_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The built-in `printers lost` goes to a mailbox. The printers' supplies do not.
