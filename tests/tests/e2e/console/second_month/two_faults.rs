@@ -15,8 +15,9 @@ const CAMPUS_RANGES: usize = 64;
 const PRINTERS_PER_RANGE: usize = 125;
 /// The ranges that stay on at night.
 const NIGHT_RANGES: usize = 21;
-/// For the reads of an hour, of which thousands wait for their timeouts.
-const HOUR_TIMEOUT: Duration = Duration::from_secs(900);
+/// For the reads and probes of an hour, of which thousands wait for their timeouts. One node may have nearly all of these,
+/// because the planner does not count silent printers as load.
+const HOUR_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[test]
 #[ignore = "full tier"]
